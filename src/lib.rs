@@ -3,7 +3,7 @@
 //! - [`engine::Db`] is an embedded database: a directory on this machine, opened by this process.
 //! - [`client::Client`] speaks to a `beachd`, or to a cluster of them, and follows its leader. It
 //!   has transactions, watches, [leases](client::Lease), [locks](client::Lock), and
-//!   [elections](client::Election).
+//!   [elections](client::Election). The cargo feature `tokio` adds an async client, `client::aio`.
 //! - [`server::Server`] runs a node inside this process, alone or as a member of a cluster.
 //!
 //! ```no_run

@@ -175,7 +175,8 @@ fn runs_in_ci(root: &Path, file: &Path, attributes: &str, name: &str) -> bool {
         let test = format!("{}/{name}", module.display()).replace("/mod/", "/").replace('/', "::");
         rest.split(')').next().unwrap().split_whitespace().any(|filter| test.contains(filter))
     };
-    if !attributes.contains("#[test]") || attributes.contains("#[cfg") {
+    let is_test = attributes.contains("#[test]") || attributes.contains("#[tokio::test]");
+    if !is_test || attributes.contains("#[cfg") {
         return false;
     }
 

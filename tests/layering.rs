@@ -8,8 +8,7 @@
 //! - `mio` is used only in `server::net`, and `signal-hook-mio` in `server`; `std::net` in
 //!   `server`, `client`, `env::net`, and `base::address`, which parses addresses;
 //! - the file system, clocks, threads, and random sources are used only in `env::os`, seeded
-//!   generators also in `env::sim`. The client, which is never simulated, starts the thread that
-//!   renews leases;
+//!   generators also in `env::sim`. The blocking client starts the thread that renews leases;
 //! - a lint is silenced only where [`LINT_EXCEPTIONS`] lists it;
 //! - inside of `node`, an owner uses only those below it ([`NODE_OWNERS`]);
 //! - `Requests`, `Replica`, and `Cluster` have methods only in their own files ([`ONE_FILE`]);
@@ -33,15 +32,18 @@ use std::path::{Path, PathBuf};
 
 /// What only some crates use: path prefix, the crates or modules that may name it, what others use
 /// instead, and whether the rule holds for test code too.
-const WORLD: [(&str, &[&str], &str, bool); 15] = [
+const WORLD: [(&str, &[&str], &str, bool); 18] = [
     ("mio", &["server::net"], "use env::net::Network", true),
     ("h2", &["server"], "only the server speaks HTTP/2", true),
     (
         "tokio",
-        &["server::clients::etcd"],
-        "only for the traits through which h2 reads and writes; there is no runtime",
+        &["server::clients::etcd", "client::aio"],
+        "the server has no runtime, and uses only the traits through which h2 reads and writes",
         true,
     ),
+    ("tokio::net", &["client::aio::runtime"], "use aio::runtime::Runtime", false),
+    ("tokio::time", &["client::aio::runtime"], "use aio::runtime::Runtime", false),
+    ("tokio::runtime", &["client::aio::runtime"], "use aio::runtime::Runtime", false),
     ("signal_hook_mio", &["server"], "only the event loop knows signals", true),
     (
         "std::net",
@@ -51,7 +53,7 @@ const WORLD: [(&str, &[&str], &str, bool); 15] = [
     ),
     ("std::fs", &["env::os"], "use env::Disk", false),
     ("std::os::unix::fs", &["env::os"], "use env::Disk", false),
-    ("std::thread", &["env::os", "client::lease::keeper"], "use env::Jobs", false),
+    ("std::thread", &["env::os", "client::blocking"], "use env::Jobs", false),
     ("std::time::Instant", &["env::os"], "use env::Clock", false),
     ("std::time::SystemTime", &["env::os"], "use env::Clock", false),
     (

@@ -204,6 +204,13 @@ bugs! {
     ReadCutsBatch: "a historical read sees a part of a batch",
     RecoveryKeepsNumbers: "an uncommitted write keeps its revision after a recovery, although a lost write had it too",
     BufferKeepsOldVersion: "the change buffer reports a key's old version after a transaction has changed several keys",
+    ClientTrustsAnyCluster: "the client uses an unrelated cluster at a reused address, although its own still answers",
+    HandlesIgnoreCluster: "a session or a watch of the client continues in an unrelated cluster",
+    ClientTriesOneAddress: "the client tries only the first address of a name",
+    ClientNeverForwards: "the client follows redirects to a leader that it cannot reach, and never lets its node forward",
+    ClientLeavesSlowReply: "the client abandons a reply that is still arriving",
+    ClientAddsTimeouts: "each step of a call such as try_lock gets a timeout of its own",
+    WatchStartsLate: "a watch of the client gets its position at its first read, and misses the changes before",
 }
 
 impl Bug {

@@ -111,7 +111,8 @@ impl ClientError {
         }
     }
 
-    /// The server's code, when it gave one.
+    /// The server's code, when it gave one. These pages spell it as the protocol does:
+    /// `SNAPSHOT_TOO_OLD` is [`ErrorCode::SnapshotTooOld`].
     #[must_use]
     pub const fn code(&self) -> Option<ErrorCode> {
         match self {

@@ -1,10 +1,17 @@
 //! Items for the other crates of BeachDB. They may change in any release.
 
-pub use crate::home::Home;
+#[cfg(feature = "tokio")]
+pub use crate::aio::client::client_on;
+#[cfg(feature = "tokio")]
+pub use crate::aio::runtime::{Runtime, Socket, Task};
+pub use crate::core::Addresses;
+pub use crate::core::home::Home;
 pub use crate::survey::{SurveyError, survey};
 
-use crate::connect::Subject;
-use crate::{Attempt, Client, ClientError, ClientOptions, Effect, Regions};
+use crate::blocking::block_on;
+use crate::core::call::Attempt;
+use crate::core::connect::Subject;
+use crate::{Client, ClientError, ClientOptions, Effect, Regions};
 use beachdb_proto::{Opcode, Request, Response, TraceRequest};
 
 /// Connects a router that stays in the cluster of the earlier routers with this `home`.
@@ -19,7 +26,8 @@ pub fn ask_node<T>(
     call: fn(&mut Client) -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
     let mut client = Client::configured(options.clone())?;
-    let Err(attempt) = client.ensure_connected(Subject::Node, client.deadline()) else {
+    let deadline = client.core.deadline();
+    let Err(attempt) = block_on(client.core.ensure_connected(Subject::Node, deadline)) else {
         return call(&mut client);
     };
 
@@ -29,15 +37,16 @@ pub fn ask_node<T>(
     {
         return Ok(answer);
     }
-    Err(client.failure(attempt, Effect::NotApplied))
+    Err(client.core.failure(attempt, Effect::NotApplied))
 }
 
 /// Like [`Client::clients`], but without a retry. A node that cannot check the user's rights would
 /// refuse every attempt until the deadline.
 pub fn clients_once(client: &mut Client) -> Result<String, ClientError> {
-    let deadline = client.deadline();
-    match client.try_once(&Request::Trace(TraceRequest::Clients), deadline, deadline)? {
+    let deadline = client.core.deadline();
+    let request = Request::Trace(TraceRequest::Clients);
+    match block_on(client.core.try_once(&request, deadline, deadline))? {
         Response::Trace(document) => Ok(crate::text(document)),
-        other => Err(client.unexpected(Opcode::Trace, &other)),
+        other => Err(client.core.unexpected(Opcode::Trace, &other)),
     }
 }

@@ -12,20 +12,19 @@
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
-//! This file has the requests, one method each. [`Lease`] is the handle that renews itself.
+//! [`Lease`] renews itself. [`Client::grant_lease`] and the related methods each send one request.
 
 mod handle;
-mod keeper;
-mod tenure;
 
+pub use crate::core::tenure::LeaseState;
 pub use handle::Lease;
-pub(super) use keeper::Keeper;
-pub use tenure::LeaseState;
 
-use super::{Client, ClientError, Session};
-use beachdb_base::limits::{MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
+use crate::blocking::block_on;
+use crate::core::lease::is_not_found;
+use crate::{Client, ClientError, Session};
+use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, SequenceNumber};
-use beachdb_proto::{ErrorCode, LeaseIds, LeaseInfo, LeaseReply, LeaseRequest, Request, Response};
+use beachdb_proto::{LeaseInfo, LeaseRequest};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -35,11 +34,7 @@ impl Client {
     /// The cluster raises a TTL that would not outlast an election. The request is repeated after a
     /// lost reply, which may leave a lease without keys until its TTL has passed.
     pub fn grant_lease(&mut self, ttl: Duration) -> Result<LeaseInfo, ClientError> {
-        // The server refuses a longer one, and names the limit.
-        let ttl_ms = ttl.as_nanos().div_ceil(1_000_000).min(u128::from(MAX_LEASE_TTL_MS) + 1);
-        let request = LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: ttl_ms as u64 };
-        let response = self.call_repeatedly(&Request::Lease(request), |_| None);
-        Ok(self.as_leases(&request, response)?.leases[0])
+        block_on(self.core.grant_lease(ttl))
     }
 
     /// Gives a lease its whole TTL again, counted from the begin of this call or later. `None`: the
@@ -51,35 +46,23 @@ impl Client {
     /// Renews many leases with few requests, and returns an outcome for each, in order; see
     /// [`Client::renew_lease`].
     pub fn renew_leases(&mut self, ids: &[LeaseId]) -> Result<Vec<Option<LeaseInfo>>, ClientError> {
-        self.as_one_call(Duration::ZERO, |client| {
-            let mut renewed = Vec::with_capacity(ids.len());
-            for ids in ids.chunks(MAX_REQUEST_LEASES) {
-                let ids: Vec<_> = ids.iter().map(|id| id.0.to_be_bytes()).collect();
-                let reply = client.call_lease(LeaseRequest::Renew(LeaseIds::new(&ids)))?;
-                renewed
-                    .extend(reply.leases.into_iter().map(|info| (info.ttl_ms > 0).then_some(info)));
-            }
-            Ok(renewed)
-        })
+        let mut core = self.core.as_one_call(Duration::ZERO);
+        let mut renewed = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(MAX_REQUEST_LEASES) {
+            renewed.extend(block_on(core.renew_leases(ids))?);
+        }
+        Ok(renewed)
     }
 
     /// Ends a lease, and deletes its keys under one sequence number. The error is `LEASE_NOT_FOUND`
     /// if the lease had ended before.
     pub fn revoke_lease(&mut self, id: LeaseId) -> Result<(), ClientError> {
-        let request = LeaseRequest::Revoke(id);
-        // A try whose reply was lost may have ended the lease.
-        let has_ended = |error: &ClientError| {
-            is_not_found(error).then(|| Response::Leases(LeaseReply::default()))
-        };
-        match self.call_repeatedly(&Request::Lease(request), has_ended).map_err(explain)? {
-            Response::Written { .. } | Response::Leases(_) => Ok(()),
-            other => Err(self.unexpected(request.opcode(), &other)),
-        }
+        block_on(self.core.revoke_lease(id))
     }
 
     /// Reads a lease. `None`: it has ended, or it was never granted.
     pub fn get_lease(&mut self, id: LeaseId) -> Result<Option<LeaseInfo>, ClientError> {
-        match self.call_lease(LeaseRequest::Get { id, with_keys: false }) {
+        match block_on(self.core.call_lease(LeaseRequest::Get { id, with_keys: false })) {
             Err(error) if is_not_found(&error) => Ok(None),
             reply => Ok(Some(reply?.leases[0])),
         }
@@ -90,7 +73,7 @@ impl Client {
         &mut self,
         id: LeaseId,
     ) -> Result<Option<(LeaseInfo, Vec<Bytes>)>, ClientError> {
-        match self.call_lease(LeaseRequest::Get { id, with_keys: true }) {
+        match block_on(self.core.call_lease(LeaseRequest::Get { id, with_keys: true })) {
             Err(error) if is_not_found(&error) => Ok(None),
             reply => reply.map(|reply| Some((reply.leases[0], reply.keys))),
         }
@@ -100,17 +83,16 @@ impl Client {
     /// which are not from one moment.
     pub fn list_leases(&mut self) -> Result<Vec<LeaseInfo>, ClientError> {
         let mut leases: Vec<LeaseInfo> = Vec::new();
-        self.as_one_call(Duration::ZERO, |client| {
-            loop {
-                let after = leases.last().map_or(LeaseId::ZERO, |last| last.id);
-                let page = client.call_lease(LeaseRequest::List { after })?;
-                let is_last = !page.more || page.leases.is_empty();
-                leases.extend(page.leases);
-                if is_last {
-                    return Ok(leases);
-                }
+        let mut core = self.core.as_one_call(Duration::ZERO);
+        loop {
+            let after = leases.last().map_or(LeaseId::ZERO, |last| last.id);
+            let page = block_on(core.call_lease(LeaseRequest::List { after }))?;
+            let is_last = !page.more || page.leases.is_empty();
+            leases.extend(page.leases);
+            if is_last {
+                return Ok(leases);
             }
-        })
+        }
     }
 
     /// Sets a key that is deleted when `lease` ends, and returns the sequence number. A later put
@@ -122,28 +104,6 @@ impl Client {
         lease: LeaseId,
     ) -> Result<SequenceNumber, ClientError> {
         Ok(self.txn().put_with_lease(key, value, lease).commit()?.seq)
-    }
-
-    fn call_lease(&mut self, request: LeaseRequest<'_>) -> Result<LeaseReply, ClientError> {
-        let response = self.call(&Request::Lease(request));
-        self.as_leases(&request, response)
-    }
-
-    /// The reply to `request`, if it has as many leases as the request names.
-    fn as_leases(
-        &mut self,
-        request: &LeaseRequest<'_>,
-        response: Result<Response, ClientError>,
-    ) -> Result<LeaseReply, ClientError> {
-        let is_complete = |reply: &LeaseReply| match request {
-            LeaseRequest::Renew(ids) => ids.iter().eq(reply.leases.iter().map(|info| info.id)),
-            LeaseRequest::List { .. } => true,
-            _ => reply.leases.len() == 1,
-        };
-        match response.map_err(explain)? {
-            Response::Leases(reply) if is_complete(&reply) => Ok(reply),
-            other => Err(self.unexpected(request.opcode(), &other)),
-        }
     }
 }
 
@@ -157,12 +117,4 @@ impl Session<'_> {
     ) -> Result<SequenceNumber, ClientError> {
         Ok(self.txn().put_with_lease(key, value, lease).commit()?.seq)
     }
-}
-
-fn is_not_found(error: &ClientError) -> bool {
-    error.code() == Some(ErrorCode::LeaseNotFound)
-}
-
-fn explain(error: ClientError) -> ClientError {
-    error.if_unsupported("leases")
 }

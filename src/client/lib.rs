@@ -1,4 +1,5 @@
-//! The blocking client library of BeachDB. Start with [`Client`].
+//! The client library of BeachDB. [`Client`] blocks. With the cargo feature `tokio`, the module
+//! `aio` has an async client.
 //!
 //! ```
 //! use beachdb_client::{Client, Expect};
@@ -105,28 +106,23 @@
 //! [`Client::sibling`]. To spread reads over the nodes, give each client the endpoints in a
 //! different order.
 
-mod connect;
-mod connection;
-mod deadline;
+#[cfg(feature = "tokio")]
+pub mod aio;
+mod blocking;
+mod core;
 pub mod election;
 mod endpoints;
 mod error;
-mod home;
 #[doc(hidden)]
 pub mod internal;
-mod leader;
 pub mod lease;
-mod lineage;
 pub mod lock;
 mod login;
 mod names;
 mod pipeline;
 pub mod regions;
-mod repeat;
-mod route;
 mod scan;
 pub mod session;
-mod socket;
 mod survey;
 pub mod table;
 #[cfg(test)]
@@ -139,11 +135,13 @@ pub mod watch;
 /// Ids, batches, and conditions, which calls of this crate take.
 pub use beachdb_base as base;
 pub use beachdb_base::batch::{BatchError, WriteBatch};
-pub use beachdb_base::conditions::Expect;
+pub use beachdb_base::change::{Change, ChangeKind};
+pub use beachdb_base::conditions::{Expect, FailedCondition};
+pub use beachdb_base::txn::{Compare, Entry, OpResult, Txn, TxnOp, TxnResult};
 pub use beachdb_base::{LeaseId, SequenceNumber};
 pub use beachdb_proto::{
     AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, HelloReply, LeaseInfo,
-    RegionRequest, RegionsReply, ScanEntry, ScanReply, Staleness,
+    MultiGetReply, RegionRequest, RegionsReply, ScanEntry, ScanReply, Staleness,
 };
 pub use bytes::Bytes;
 pub use election::{Election, Leader, Observer};
@@ -162,33 +160,20 @@ pub use watch::{ChangesReply, Watch, WatchOptions};
 
 pub use beachdb_tls::{ClientTls, Identity, TlsError};
 
+use crate::core::Caller;
+use crate::core::connect::Subject;
+use crate::core::home::Home;
+use crate::core::keys::{Write, check_key};
+use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, Secret};
-use beachdb_base::backoff::Backoff;
-use beachdb_base::batch::BatchRef;
-use beachdb_base::limits::MAX_KEY_BYTES;
-use beachdb_base::query::Query;
-use beachdb_base::{LogIndex, Nanos};
-use beachdb_env::Random;
-use beachdb_env::os::{OsClock, OsDisk, OsRandom, pause};
-use beachdb_proto::internal::named_leader;
+use beachdb_env::os::OsDisk;
 use beachdb_proto::{
-    KeyList, MonitorRequest, MultiGetReply, Opcode, Request, Response, ScanRequest, TraceRequest,
+    KeyList, MonitorRequest, Opcode, Request, Response, ScanRequest, TraceRequest,
 };
-use connect::Subject;
-use connection::{Broken, Connection, left};
-use deadline::Progress;
-use home::Home;
-use lineage::Lineage;
-use route::Route;
-use session::Outcome;
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use blocking::{Blocking, Progress, block_on};
+use std::borrow::Cow;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-const LAST_BACKOFF: Duration = Duration::from_millis(200);
-/// The pauses between the attempts of one call.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), LAST_BACKOFF);
-/// With several nodes, a call's timeout leaves time for at least this many attempts.
-const TRIES_MIN: u32 = 3;
 
 /// How to reach the cluster, and how long to try.
 #[derive(Clone, Debug)]
@@ -233,6 +218,16 @@ impl ClientOptions {
             follow_leader: true,
         }
     }
+
+    /// Returns the endpoints' addresses. Loads the system's certificates if an endpoint needs them.
+    fn prepare(&mut self) -> Result<Vec<String>, ClientError> {
+        let endpoints = Endpoints::read(&self.endpoints)?;
+        if endpoints.tls && self.tls.is_none() {
+            let tls = ClientTls::load(&OsDisk::new(), None, None, None);
+            self.tls = Some(tls.map_err(|e| ClientError::NotSent { cause: e.to_string() })?);
+        }
+        Ok(endpoints.addresses)
+    }
 }
 
 /// A value that was found.
@@ -262,47 +257,7 @@ pub struct Written {
 /// when that is safe. The [crate's page](crate) lists the methods by task.
 #[derive(Debug)]
 pub struct Client {
-    options: ClientOptions,
-    clock: OsClock,
-    random: OsRandom,
-    connection: Option<Connection>,
-    route: Route,
-    retries: u64,
-    explains: bool,
-    /// The last request that was answered on this connection and may be explained.
-    explained: Option<u64>,
-    /// Renews the leases of this client, while there are any.
-    keeper: Weak<lease::Keeper>,
-    /// Set if a router owns this client.
-    binding: Option<regions::Binding>,
-    home: Home,
-    /// The endpoints come from a region map, so the client must not move to an unrelated cluster.
-    has_mapped_endpoints: bool,
-    /// A copy of [`Home::is_confirmed`], which saves each request a lock.
-    has_confirmed_home: bool,
-    /// When the current series of failed connection attempts began.
-    unreachable_since: Option<Nanos>,
-    /// The cluster of the last request.
-    last_used: Lineage,
-    /// The cluster of the handle that makes the current request. It is empty for a plain request.
-    required: Lineage,
-    /// The deadline of the current call if it makes several requests. Otherwise it sets no limit.
-    call_deadline: Nanos,
-    next_leader_check: Nanos,
-}
-
-/// How one attempt ended without an answer.
-enum Attempt {
-    /// The server cannot have taken the request.
-    NotSent(String),
-    /// No connection was made, and a node has refused HELLO or AUTH with `BUSY`.
-    Busy(String),
-    /// The server may have taken the request.
-    Lost(String),
-    /// The server refused it and closes the connection.
-    Refused(ErrorReply),
-    /// The server does not speak the protocol.
-    Protocol(String),
+    core: Caller<Blocking>,
 }
 
 /// # Connection
@@ -322,91 +277,60 @@ impl Client {
         binding: Option<regions::Binding>,
         home: Home,
     ) -> Result<Self, ClientError> {
-        let mut client = Self { binding, home, ..Self::configured(options)? };
-        match client.ensure_connected(Subject::Node, client.deadline()) {
-            Ok(()) => Ok(Self { last_used: client.home.lineage(), ..client }),
-            Err(attempt) => Err(client.failure(attempt, Effect::NotApplied)),
+        let mut client = Self::configured(options)?;
+        let core = &mut client.core;
+        (core.binding, core.home) = (binding, home);
+        if let Err(attempt) = block_on(core.ensure_connected(Subject::Node, core.deadline())) {
+            return Err(core.failure(attempt, Effect::NotApplied));
         }
+        core.last_used = core.home.lineage();
+        Ok(client)
     }
 
-    /// Checks the endpoints, and loads the system's certificates if an endpoint needs them.
     fn configured(mut options: ClientOptions) -> Result<Self, ClientError> {
-        let endpoints = Endpoints::read(&options.endpoints)?;
-        if endpoints.tls && options.tls.is_none() {
-            let tls = ClientTls::load(&OsDisk::new(), None, None, None);
-            options.tls = Some(tls.map_err(|e| ClientError::NotSent { cause: e.to_string() })?);
-        }
-        Ok(Self::unconnected(options, endpoints.addresses))
+        let addresses = options.prepare()?;
+        Ok(Self::unconnected(options, addresses))
     }
 
     fn unconnected(options: ClientOptions, addresses: Vec<String>) -> Self {
-        Self {
-            route: Route::new(addresses),
-            options,
-            clock: OsClock::new(),
-            random: OsRandom::new(),
-            connection: None,
-            retries: 0,
-            explains: false,
-            explained: None,
-            keeper: Weak::new(),
-            binding: None,
-            home: Home::default(),
-            has_mapped_endpoints: false,
-            has_confirmed_home: false,
-            unreachable_since: None,
-            last_used: Lineage::default(),
-            required: Lineage::default(),
-            call_deadline: Nanos::MAX,
-            next_leader_check: Nanos::ZERO,
-        }
+        Self { core: Caller::new(Blocking, options, addresses) }
     }
 
     /// Another client with the same options and the same cluster, for another thread. It connects
     /// at its first call, to this client's node if possible.
     #[must_use]
     pub fn sibling(&self) -> Self {
-        let binding =
-            self.binding.as_ref().and_then(regions::Binding::region).map(regions::Binding::to);
-        Self {
-            keeper: self.keeper.clone(),
-            binding,
-            route: self.route.fork(self.endpoint()),
-            home: self.home.clone(),
-            has_mapped_endpoints: self.has_mapped_endpoints,
-            last_used: self.last_used.clone(),
-            ..Self::unconnected(self.options.clone(), Vec::new())
-        }
+        Self { core: self.core.sibling() }
     }
 
     /// The server's reply to HELLO on the current connection, or `None` if the connection broke.
     #[must_use]
     pub fn server(&self) -> Option<&HelloReply> {
-        self.connection.as_ref().map(|c| &c.hello)
+        self.core.connection.as_ref().map(|connection| connection.hello())
     }
 
     /// The endpoint in use, or the one to be tried next.
     #[must_use]
     pub fn endpoint(&self) -> &str {
-        if self.connection.is_some() { self.route.asked() } else { self.route.next() }
+        self.core.endpoint()
     }
 
     /// How many times a request was sent again so far.
     #[must_use]
     pub const fn retries(&self) -> u64 {
-        self.retries
+        self.core.retries
     }
 
     /// Changes the deadline of the calls from now on.
     pub const fn set_timeout(&mut self, timeout: Duration) {
-        self.options.timeout = timeout;
+        self.core.timeout = timeout;
     }
 
     /// Makes calls with another timeout.
     pub fn with_timeout<T>(&mut self, timeout: Duration, calls: impl FnOnce(&mut Self) -> T) -> T {
-        let usual = std::mem::replace(&mut self.options.timeout, timeout);
+        let usual = std::mem::replace(&mut self.core.timeout, timeout);
         let result = calls(self);
-        self.options.timeout = usual;
+        self.core.timeout = usual;
         result
     }
 
@@ -414,7 +338,7 @@ impl Client {
     pub fn ping(&mut self) -> Result<(), ClientError> {
         match self.call(&Request::Ping)? {
             Response::Pong => Ok(()),
-            other => Err(self.unexpected(Opcode::Ping, &other)),
+            other => Err(self.core.unexpected(Opcode::Ping, &other)),
         }
     }
 }
@@ -433,17 +357,7 @@ impl Client {
         key: &[u8],
         snapshot: SequenceNumber,
     ) -> Result<Option<Found>, ClientError> {
-        check_key(key)?;
-        let response = self.call(&Request::Get { key, snapshot })?;
-        self.as_found(response)
-    }
-
-    fn as_found(&mut self, response: Response) -> Result<Option<Found>, ClientError> {
-        match response {
-            Response::Value { seq, applied, value } => Ok(Some(Found { value, seq, applied })),
-            Response::NotFound { .. } => Ok(None),
-            other => Err(self.unexpected(Opcode::Get, &other)),
-        }
+        block_on(self.core.get_at(key, snapshot))
     }
 
     /// Reads a key from the connected node's state, however old it is, and also returns its age.
@@ -453,30 +367,26 @@ impl Client {
         check_key(key)?;
         let request = Request::StaleGet { key, snapshot: SequenceNumber::ZERO };
         match self.call(&request)? {
-            Response::Stale { staleness, answer } => Ok((self.as_found(*answer)?, staleness)),
-            other => Err(self.unexpected(Opcode::Get, &other)),
+            Response::Stale { staleness, answer } => Ok((self.core.as_found(*answer)?, staleness)),
+            other => Err(self.core.unexpected(Opcode::Get, &other)),
         }
     }
 
     /// Sets a key. When this returns `Ok`, it is durable on a majority and applied.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<Written, ClientError> {
-        let mut batch = WriteBatch::new();
-        batch.put(key, value)?;
-        self.write_as(Opcode::Put, &batch)
+        self.send(Write::put(key, value, None)?)
     }
 
     /// Deletes a key, whether or not it exists. When this returns `Ok`, it is durable on a majority
     /// and applied.
     pub fn delete(&mut self, key: &[u8]) -> Result<Written, ClientError> {
-        let mut batch = WriteBatch::new();
-        batch.delete(key)?;
-        self.write_as(Opcode::Delete, &batch)
+        self.send(Write::delete(key, None)?)
     }
 
     /// Applies a batch atomically. When this returns `Ok`, all of it is durable on a majority and
     /// applied. After an error, [`ClientError::effect`] applies to the whole batch.
     pub fn write(&mut self, batch: &WriteBatch) -> Result<Written, ClientError> {
-        self.write_as(Opcode::Write, batch)
+        self.send(Write::batch(Cow::Borrowed(batch))?)
     }
 
     /// Sets a key if it is in the expected state. Otherwise nothing is written, and
@@ -489,18 +399,12 @@ impl Client {
         value: &[u8],
         expect: Expect,
     ) -> Result<Written, ClientError> {
-        let mut batch = WriteBatch::new();
-        batch.put(key, value)?;
-        batch.require(key, expect)?;
-        self.write_as(Opcode::Put, &batch)
+        self.send(Write::put(key, value, Some(expect))?)
     }
 
     /// Deletes a key if it is as expected; see [`Client::put_if`].
     pub fn delete_if(&mut self, key: &[u8], expect: Expect) -> Result<Written, ClientError> {
-        let mut batch = WriteBatch::new();
-        batch.delete(key)?;
-        batch.require(key, expect)?;
-        self.write_as(Opcode::Delete, &batch)
+        self.send(Write::delete(key, Some(expect))?)
     }
 
     /// Reads several keys at one moment, at most
@@ -519,30 +423,16 @@ impl Client {
         keys: impl IntoIterator<Item = &'k [u8]>,
         snapshot: SequenceNumber,
     ) -> Result<MultiGetReply, ClientError> {
-        let keys = KeyList::of(keys)?;
-        match self.call(&Request::MultiGet(keys.as_request(snapshot)))? {
-            Response::Values(reply) => Ok(reply),
-            other => Err(self.unexpected(Opcode::MultiGet, &other)),
-        }
+        block_on(self.core.multi_get_at(&KeyList::of(keys)?, snapshot))
     }
 
-    fn write_as(&mut self, opcode: Opcode, batch: &WriteBatch) -> Result<Written, ClientError> {
-        let batch = BatchRef::parse(batch.as_bytes())?;
-        batch.check_user()?;
-        self.call_for_written(&Request::Write { opcode, batch })
-    }
-
-    fn call_for_written(&mut self, request: &Request<'_>) -> Result<Written, ClientError> {
-        let response = self.call(request)?;
-        Written::of(&response).ok_or_else(|| self.unexpected(request.opcode(), &response))
+    fn send(&mut self, write: Write<'_>) -> Result<Written, ClientError> {
+        block_on(self.core.write(&write))
     }
 
     /// One page of a range or prefix; [`Client::scan`] asks for all pages.
     pub fn scan_page(&mut self, request: &ScanRequest<'_>) -> Result<ScanReply, ClientError> {
-        match self.call(&Request::Scan(*request))? {
-            Response::Scan(reply) => Ok(reply),
-            other => Err(self.unexpected(Opcode::Scan, &other)),
-        }
+        block_on(self.core.scan_page(request))
     }
 
     /// Reads one page of a range or prefix from the connected node's state, and returns its age
@@ -551,13 +441,7 @@ impl Client {
         &mut self,
         request: &ScanRequest<'_>,
     ) -> Result<(ScanReply, Staleness), ClientError> {
-        match self.call(&Request::StaleScan(*request))? {
-            Response::Stale { staleness, answer } => match *answer {
-                Response::Scan(reply) => Ok((reply, staleness)),
-                other => Err(self.unexpected(Opcode::Scan, &other)),
-            },
-            other => Err(self.unexpected(Opcode::Scan, &other)),
-        }
+        block_on(self.core.scan_page_stale(request))
     }
 
     /// The keys of a range or prefix, all at one moment, fetched page by page. This call fetches
@@ -635,7 +519,7 @@ impl Client {
         } else {
             None
         };
-        reply.ok_or_else(|| self.unexpected(Opcode::Regions, &response))
+        reply.ok_or_else(|| self.core.unexpected(Opcode::Regions, &response))
     }
 
     /// Sends one step of a split or of a move. `beachctl region` sends them in the right order.
@@ -646,14 +530,14 @@ impl Client {
     /// Sets whether the node records what each later read and write waits for, for
     /// [`Client::explanation`]. A node without this feature closes the connection with `BAD_FRAME`.
     pub const fn explain(&mut self, on: bool) {
-        self.explains = on;
+        self.core.explains = on;
     }
 
     /// The timing of the last read or write, as a JSON document from the node that answered it. Its
     /// `request` is `null` if the node has no record, because [`Client::explain`] was off or the
     /// client has reconnected.
     pub fn explanation(&mut self) -> Result<String, ClientError> {
-        let id = self.explained.filter(|_| self.connection.is_some()).unwrap_or_default();
+        let id = self.core.connection.as_ref().map_or(0, |connection| connection.wire.explained());
         self.trace(TraceRequest::Request(id)).map(text)
     }
 
@@ -686,14 +570,14 @@ impl Client {
             | (Opcode::Members, Response::Members(json))
             | (Opcode::Monitor, Response::Monitor(json))
             | (Opcode::Users, Response::Users(json)) => Ok(json),
-            (opcode, other) => Err(self.unexpected(opcode, &other)),
+            (opcode, other) => Err(self.core.unexpected(opcode, &other)),
         }
     }
 
     fn trace(&mut self, what: TraceRequest) -> Result<Bytes, ClientError> {
         match self.call(&Request::Trace(what))? {
             Response::Trace(document) => Ok(document),
-            other => Err(self.unexpected(Opcode::Trace, &other)),
+            other => Err(self.core.unexpected(Opcode::Trace, &other)),
         }
     }
 
@@ -734,7 +618,8 @@ impl Client {
     }
 
     fn changed_cluster(&mut self, request: &AdminRequest<'_>) -> Result<Written, ClientError> {
-        self.call_for_written(&Request::Admin(*request))
+        let response = self.call(&Request::Admin(*request));
+        self.core.as_outcome(Opcode::Admin, response)
     }
 }
 
@@ -743,267 +628,8 @@ impl Client {
     /// Makes a request and waits for its answer, with the retries that are safe. An error reply
     /// becomes an `Err`.
     pub fn call(&mut self, request: &Request<'_>) -> Result<Response, ClientError> {
-        let deadline = self.deadline();
-        let mut backoff = BACKOFF;
-        let mut asked = 1;
-        let stays = self.route.len() < 2 || may_change(request) || is_probe(request);
-        loop {
-            let until = if stays { deadline } else { self.try_deadline(deadline) };
-            let error = match self.try_once(request, until, deadline) {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
-
-            if error.code() == Some(ErrorCode::ReadError) && asked < self.route.len() {
-                // Another node may have the data that this node's disk cannot read.
-                self.move_on(&error);
-                asked += 1;
-                self.retries += 1;
-                continue;
-            }
-            if !error.safe_to_retry() {
-                return Err(error);
-            }
-
-            let mut wait = error.retry_after();
-            if self.leaves_full_node(request, &error) {
-                // The retry delay applies only to the previous node, so skip it unless all nodes
-                // are full.
-                if asked < self.route.len() {
-                    wait = Duration::ZERO;
-                    asked += 1;
-                }
-            } else if until < deadline {
-                self.move_on(&error);
-            }
-            if !self.back_off(&mut backoff, wait, deadline) {
-                return Err(error);
-            }
-        }
+        block_on(self.core.call(request))
     }
-
-    /// One try, whose reply must begin by `until` and end by `deadline`. An error reply becomes an
-    /// `Err`.
-    fn try_once(
-        &mut self,
-        request: &Request<'_>,
-        until: Nanos,
-        deadline: Nanos,
-    ) -> Result<Response, ClientError> {
-        let subject = Subject::of(request);
-        self.drop_stale_connection(subject);
-        if request.opcode().is_write() {
-            self.review_forwarding(until);
-        }
-        if let Err(attempt) = self.ensure_connected(subject, until) {
-            return Err(self.failure(attempt, effect_if_unsent(request)));
-        }
-        self.check_lineage(request)?;
-
-        match self.attempt(request, until, deadline) {
-            Ok(Response::Error(reply)) => {
-                self.judge_first_cluster(Some(&reply));
-                self.after_refusal(&reply);
-                Err(self.refused(reply))
-            }
-            Ok(response) => {
-                if subject == Subject::Cluster {
-                    self.judge_first_cluster(None);
-                }
-                self.route.answered();
-                Ok(response)
-            }
-            Err(attempt) => {
-                let effect = if may_change(request) { Effect::Unknown } else { Effect::None };
-                Err(self.failure(attempt, effect))
-            }
-        }
-    }
-
-    /// Waits at least `wait` before the next attempt, unless a redirect has just named the leader.
-    /// Returns `false` if the deadline leaves no time for another attempt.
-    fn back_off(&mut self, backoff: &mut Backoff, wait: Duration, deadline: Nanos) -> bool {
-        let pause_for = self.next_pause(backoff, wait);
-        if pause_for >= left(&self.clock, deadline) {
-            return false;
-        }
-        self.pause(pause_for);
-        self.retries += 1;
-        true
-    }
-
-    /// How long to wait before the next attempt; zero if another node can be asked at once.
-    fn next_pause(&mut self, backoff: &mut Backoff, wait: Duration) -> Duration {
-        if self.route.take_at_once() {
-            return Duration::ZERO;
-        }
-        wait.max(Duration::from_nanos(backoff.next_jittered_ns(self.random.next_u64())))
-    }
-
-    fn pause(&mut self, pause_for: Duration) {
-        if !pause_for.is_zero() {
-            pause(pause_for.min(left(&self.clock, self.call_deadline)));
-            self.route.paused();
-        }
-    }
-
-    /// Waits before a call is made again that has failed with `error`.
-    fn pause_after(&mut self, error: &ClientError) {
-        self.pause(error.retry_after().max(LAST_BACKOFF));
-    }
-
-    /// Moves to the next node, if that node might not return the same error.
-    fn move_on(&mut self, error: &ClientError) {
-        if matches!(error.code(), Some(ErrorCode::Busy | ErrorCode::NoSpace)) {
-            return;
-        }
-        self.leave_node();
-    }
-
-    /// Leaves a node that has no room for another watch, if there are others. Each node has room of
-    /// its own.
-    fn leaves_full_node(&mut self, request: &Request<'_>, error: &ClientError) -> bool {
-        let is_full = matches!(request, Request::Watch { .. })
-            && error.code() == Some(ErrorCode::Busy)
-            && self.route.len() > 1;
-        if is_full {
-            self.leave_node();
-        }
-        is_full
-    }
-
-    fn leave_node(&mut self) {
-        // If there is no connection, the next node has already been chosen.
-        if self.connection.take().is_some() {
-            self.route.rotate();
-        }
-    }
-
-    /// Sends the request on the current connection, and waits for the reply.
-    fn attempt(
-        &mut self,
-        request: &Request<'_>,
-        until: Nanos,
-        deadline: Nanos,
-    ) -> Result<Response, Attempt> {
-        let mut connection = self.connection.take().expect("connected before");
-        connection.explains = self.explains;
-        let id = connection.ask(request, until).map_err(|e| Attempt::NotSent(e.to_string()))?;
-        match connection.receive_by(until, deadline) {
-            Ok((about, response)) if about == id => {
-                self.connection = Some(connection);
-                if request.may_be_explained() {
-                    self.explained = Some(id);
-                }
-                Ok(response)
-            }
-            Ok((about, _)) => Err(Attempt::Protocol(format!(
-                "expected a reply to request {id}, received one to request {about}"
-            ))),
-            Err(e) => {
-                let attempt = e.into_attempt(id);
-                if matches!(attempt, Attempt::Lost(_)) {
-                    self.route.rotate();
-                }
-                Err(attempt)
-            }
-        }
-    }
-
-    /// Chooses the next node after a refusal, unless the same node should be asked again.
-    fn after_refusal(&mut self, reply: &ErrorReply) {
-        if reply.code == ErrorCode::NotLeader {
-            self.connection = None;
-            self.route.redirected(named_leader(reply));
-        } else if reply.code == ErrorCode::ShuttingDown {
-            self.connection = None;
-            self.route.goes_away();
-        } else if reply.code.closes_connection() {
-            self.connection = None;
-            self.route.redirected(None);
-        }
-    }
-
-    fn refused(&self, reply: ErrorReply) -> ClientError {
-        let endpoint = self.route.asked().to_owned();
-        match reply.effect {
-            Effect::Unknown => {
-                let code = Some(reply.code);
-                ClientError::Unknown { endpoint, cause: reply.to_string(), code }
-            }
-            _ => ClientError::Refused { endpoint, reply },
-        }
-    }
-
-    /// The error for an attempt without an answer; `lost` is the effect of the request,
-    /// [`Effect::Unknown`] when it may have been taken.
-    fn failure(&mut self, attempt: Attempt, lost: Effect) -> ClientError {
-        let endpoint = self.route.asked().to_owned();
-        match attempt {
-            Attempt::NotSent(cause) | Attempt::Busy(cause) => ClientError::NotSent { cause },
-            Attempt::Refused(reply) => {
-                self.after_refusal(&reply);
-                // If the request was not sent, the reply's effect refers to HELLO or AUTH instead.
-                let effect = if lost == Effect::Unknown { reply.effect } else { lost };
-                ClientError::Refused { endpoint, reply: ErrorReply { effect, ..reply } }
-            }
-            Attempt::Protocol(cause) => ClientError::Protocol { endpoint, cause, effect: lost },
-            Attempt::Lost(cause) => match lost {
-                Effect::Unknown => ClientError::Unknown { endpoint, cause, code: None },
-                _ => ClientError::NoAnswer { endpoint, cause },
-            },
-        }
-    }
-
-    fn unexpected(&mut self, opcode: Opcode, found: &Response) -> ClientError {
-        self.connection = None;
-        ClientError::Protocol {
-            endpoint: self.route.asked().to_owned(),
-            cause: format!("unexpected reply to {}: {found:?}", opcode.name()),
-            effect: Effect::lost(opcode),
-        }
-    }
-}
-
-impl Broken {
-    /// Converts this failure to the outcome of request `id`, which was sent completely.
-    fn into_attempt(self, id: u64) -> Attempt {
-        match self {
-            Self::Unreachable(cause) | Self::Silent(cause) | Self::Io(cause) => {
-                Attempt::Lost(cause)
-            }
-            Self::Protocol(cause) => Attempt::Protocol(cause),
-            // The server did not accept the request: it closed the connection because of this
-            // frame, or while waiting for a frame. A server that shuts down first answers every
-            // request that it has accepted.
-            Self::Closed(reply, about)
-                if about == id
-                    || matches!(
-                        reply.code,
-                        ErrorCode::TooManyConnections
-                            | ErrorCode::ShuttingDown
-                            | ErrorCode::IdleTimeout
-                            | ErrorCode::SlowFrame
-                    ) =>
-            {
-                Attempt::Refused(reply)
-            }
-            Self::Closed(reply, _) => Attempt::Lost(reply.to_string()),
-        }
-    }
-}
-
-/// Whether a request must not be sent again after a lost answer. A transaction without changes is a
-/// read.
-fn may_change(request: &Request<'_>) -> bool {
-    match request {
-        Request::Txn(batch) => batch.txn().is_none_or(|txn| txn.has_changes()),
-        _ => request.opcode().is_write(),
-    }
-}
-
-fn effect_if_unsent(request: &Request<'_>) -> Effect {
-    if may_change(request) { Effect::NotApplied } else { Effect::None }
 }
 
 /// Locks a mutex. It cannot be poisoned, because no code panics while holding it.
@@ -1011,22 +637,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether a request lets the leader dial an address. That may take the whole deadline, and no
-/// other node can do it.
-fn is_probe(request: &Request<'_>) -> bool {
-    let Request::Get { key, .. } = request else { return false };
-    matches!(Query::of_key(key), Some(Query::Replacement { .. }))
-}
-
 /// A document as text.
 fn text(document: Bytes) -> String {
     String::from_utf8_lossy(&document).into_owned()
-}
-
-fn check_key(key: &[u8]) -> Result<(), BatchError> {
-    match key.len() {
-        0 => Err(BatchError::EmptyKey),
-        len if len > MAX_KEY_BYTES => Err(BatchError::KeyTooLarge { len: len as u64 }),
-        _ => Ok(()),
-    }
 }

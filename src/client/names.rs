@@ -7,69 +7,64 @@
 //! Addresses are not cached, except that late results are kept for a minute. Each connection
 //! resolves its name again, so that a node that has moved is found.
 
+use crate::core::Addresses;
+use crate::core::signal::Signal;
 use crate::locked;
 use beachdb_base::address::Address;
 use beachdb_env::Clock;
 use beachdb_env::os::{OsClock, pause, within};
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::net::ToSocketAddrs;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 /// How long a late result is kept.
 const KEPT: Duration = Duration::from_secs(60);
 
-type Answer = Result<Vec<SocketAddr>, String>;
-
 /// A name lookup in progress.
 #[derive(Debug, Default)]
 struct Lookup {
-    answer: Mutex<Option<Answer>>,
-    came: Condvar,
+    answer: Mutex<Option<Addresses>>,
+    came: Signal,
 }
 
 /// The lookups by name. Each one lives as long as its thread or a caller that waits for it.
 static LOOKUPS: Mutex<BTreeMap<String, Weak<Lookup>>> = Mutex::new(BTreeMap::new());
 
-/// The addresses of `HOST:PORT`, if they are found in this time.
-pub(super) fn resolve(endpoint: &str, time: Duration) -> Answer {
-    match endpoint.parse() {
-        Ok(address) => Ok(vec![address]),
-        Err(_) => {
-            Address::parse(endpoint).map_err(|e| e.to_string())?;
-            look_up(endpoint, time, |name| {
-                let Address { host, port, .. } = Address::parse(name).map_err(|e| e.to_string())?;
-                let mut addresses = Vec::new();
-                for address in (host, port).to_socket_addrs().map_err(|e| e.to_string())? {
-                    // A hosts file may list an address twice.
-                    if !addresses.contains(&address) {
-                        addresses.push(address);
-                    }
-                }
-                Ok(addresses)
-            })
-        }
-    }
+/// The addresses of `HOST:PORT`. The caller stops waiting after `time`.
+pub(crate) async fn resolve(endpoint: &str, time: Duration) -> Addresses {
+    begin(endpoint, time, ask_system).answer().await
 }
 
-fn look_up(
-    name: &str,
-    time: Duration,
-    ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static,
-) -> Answer {
-    let lookup = begin(name, time, ask);
-    let answer = locked(&lookup.answer);
-    let waited = lookup.came.wait_timeout_while(answer, time, |answer| answer.is_none());
-    let (answer, _) = waited.unwrap_or_else(PoisonError::into_inner);
-    let late = || Err(format!("the resolver did not answer within {} ms", time.as_millis()));
-    answer.clone().unwrap_or_else(late)
+fn ask_system(name: &str) -> Addresses {
+    let Address { host, port, .. } = Address::parse(name).map_err(|e| e.to_string())?;
+    let mut addresses = Vec::new();
+    for address in (host, port).to_socket_addrs().map_err(|e| e.to_string())? {
+        // A hosts file may list an address twice.
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    Ok(addresses)
+}
+
+impl Lookup {
+    async fn answer(&self) -> Addresses {
+        loop {
+            let came = self.came.listen();
+            if let Some(answer) = locked(&self.answer).clone() {
+                return answer;
+            }
+            came.await;
+        }
+    }
 }
 
 /// Starts to resolve a name, unless another call has started it.
 fn begin(
     name: &str,
     time: Duration,
-    ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static,
+    ask: impl FnOnce(&str) -> Addresses + Clone + Send + 'static,
 ) -> Arc<Lookup> {
     let mut lookups = locked(&LOOKUPS);
     lookups.retain(|_, lookup| lookup.strong_count() > 0);
@@ -90,7 +85,7 @@ fn begin(
         // most of it may leave too little for the connection, so it is kept for the next call.
         let is_late = answer.is_ok() && clock.now() >= late_at;
         *locked(&there.answer) = Some(answer);
-        there.came.notify_all();
+        there.came.notify();
         if is_late {
             pause(KEPT);
         }
@@ -101,12 +96,24 @@ fn begin(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::blocking::{Blocking, block_on};
+    use crate::core::Driver;
+    use crate::core::deadline::after;
+    use std::net::SocketAddr;
+
+    fn look_up(
+        name: &str,
+        time: Duration,
+        ask: impl FnOnce(&str) -> Addresses + Clone + Send + 'static,
+    ) -> Option<Addresses> {
+        block_on(Blocking.until(after(Blocking.now(), time), begin(name, time, ask).answer()))
+    }
 
     /// A call does not wait for a name lookup beyond its deadline, and uses the late result on the
     /// next call.
     #[test]
     fn a_resolver_that_hangs_is_left_in_time_and_not_asked_again_meanwhile() {
-        let found = || -> Answer { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 7400))]) };
+        let found = || -> Addresses { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 7400))]) };
         let gate = Arc::new(Mutex::new(()));
         let hangs = locked(&gate);
         let there = Arc::clone(&gate);
@@ -115,14 +122,12 @@ mod tests {
             found()
         });
         let second = look_up("beach:7400", Duration::from_millis(50), move |_| found());
-        for late in [first, second] {
-            assert!(late.unwrap_err().contains("did not answer within"));
-        }
+        assert_eq!([first, second], [None, None]);
         drop(hangs);
         // The answer comes when nobody waits for it.
         pause(Duration::from_millis(50));
         let kept = look_up("beach:7400", Duration::from_secs(45), |_| Err("asked again".into()));
-        assert_eq!(kept, found());
+        assert_eq!(kept, Some(found()));
     }
 
     #[test]
@@ -138,6 +143,6 @@ mod tests {
         // A thread that keeps nothing has ended by now.
         pause(time / 4);
         let kept = look_up("slow:7400", Duration::from_secs(45), |_| Err("asked again".into()));
-        assert_eq!(kept, Ok(found));
+        assert_eq!(kept, Some(Ok(found)));
     }
 }

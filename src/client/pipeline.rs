@@ -30,11 +30,16 @@
 //!   a server that stops reading until its replies are taken cannot lock up with a client that only
 //!   sends.
 
-use super::{Attempt, Broken, Client, ClientError, Subject, Written, named_leader};
+use crate::blocking::block_on;
+use crate::core::connect::Subject;
+use crate::core::connection::{Broken, Unanswered};
+use crate::core::deadline::Limits;
+use crate::core::lineage::Lineage;
+use crate::{Client, ClientError, Written};
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb_env::Clock;
+use beachdb_proto::internal::named_leader;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -70,6 +75,8 @@ pub struct Pipeline<'c> {
     /// The node is not the leader, or is shutting down. The pipeline moves to another node after
     /// the writes in flight are answered.
     leaving: bool,
+    /// The cluster of a session's writes. It is empty for plain writes.
+    lineage: Lineage,
     done: VecDeque<(Ticket, Result<Written, ClientError>)>,
 }
 
@@ -84,6 +91,7 @@ impl<'c> Pipeline<'c> {
             bytes: 0,
             buffer: Vec::new(),
             leaving: false,
+            lineage: Lineage::default(),
             done: VecDeque::new(),
         }
     }
@@ -114,11 +122,21 @@ impl<'c> Pipeline<'c> {
     /// lost and nothing is in flight on it. On an error nothing was queued: this write was not
     /// applied. May be called on a full pipeline; it then goes over the window.
     pub fn submit(&mut self, batch: &WriteBatch) -> Result<Ticket, ClientError> {
-        self.submit_until(batch, self.client.deadline())
+        self.submit_until(batch, self.client.core.deadline())
     }
 
     pub(super) const fn client(&self) -> &Client {
         self.client
+    }
+
+    /// Makes the writes fail with `WRONG_CLUSTER` outside `lineage`.
+    pub(super) fn stay_in(&mut self, lineage: Lineage) {
+        self.lineage = lineage;
+    }
+
+    /// The argument of [`Pipeline::stay_in`], with the descendants that were used since.
+    pub(super) fn lineage(&self) -> Lineage {
+        self.lineage.clone()
     }
 
     /// As [`Pipeline::submit`], with a deadline of its own.
@@ -131,21 +149,23 @@ impl<'c> Pipeline<'c> {
         batch.check_user()?;
         if self.in_flight.is_empty() {
             self.leave();
-            self.client.drop_stale_connection(Subject::Cluster);
+            self.client.core.drop_stale_connection(Subject::Cluster);
             // Request ids begin again with a new connection.
             self.sent_id = 0;
-            if let Err(attempt) = self.client.find_writable_node(deadline) {
-                return Err(self.client.failure(attempt, Effect::NotApplied));
+            if let Err(attempt) = block_on(self.client.core.find_writable_node(deadline)) {
+                return Err(self.client.core.failure(attempt, Effect::NotApplied));
             }
         }
         let request = Request::Write { opcode: Opcode::Write, batch };
-        self.client.check_lineage(&request)?;
+        self.client.core.within(&mut self.lineage).check_lineage(&request)?;
+        let flags = self.client.core.flags_of(&request);
 
         let connection =
-            self.client.connection.as_mut().expect("writes in flight have a connection");
+            self.client.core.connection.as_mut().expect("writes in flight have a connection");
         let old = self.buffer.len();
         let id = connection
-            .encode(&mut self.buffer, &request, deadline)
+            .wire
+            .encode(&mut self.buffer, &request, flags, deadline)
             .map_err(|e| ClientError::NotSent { cause: e.to_string() })?;
         let ticket = self.next;
         self.skip_ticket();
@@ -171,13 +191,13 @@ impl<'c> Pipeline<'c> {
         let last_id = self.in_flight.last_key_value().map_or(self.sent_id, |(id, _)| *id);
         // Skip deadlines that have passed, so that overdue writes do not shorten the time of the
         // others.
-        let now = self.client.clock.now();
+        let now = self.client.core.now();
         let mut deadlines = self.in_flight.values().map(|entry| entry.deadline);
         let deadline = deadlines.find(|at| *at > now).unwrap_or(now);
-        let Some(connection) = self.client.connection.as_mut() else {
+        let Some(connection) = self.client.core.connection.as_mut() else {
             return self.break_off(&Broken::Io("the connection is closed".into()));
         };
-        let sent = connection.send(&self.buffer, deadline);
+        let sent = connection.wire.send(&self.buffer, deadline);
         self.buffer.clear();
         match sent {
             Ok(()) => self.sent_id = last_id,
@@ -207,7 +227,8 @@ impl<'c> Pipeline<'c> {
     /// Like [`Pipeline::wait`], but it does not block, and uses only the replies that were already
     /// read.
     pub fn try_wait(&mut self) -> Option<(Ticket, Result<Written, ClientError>)> {
-        while self.done.is_empty() && self.client.connection.as_ref().is_some_and(|c| c.has_frame())
+        while self.done.is_empty()
+            && self.client.core.connection.as_ref().is_some_and(|c| c.wire.has_frame())
         {
             let deadline = self.in_flight.first_key_value()?.1.deadline;
             self.receive(deadline);
@@ -216,10 +237,10 @@ impl<'c> Pipeline<'c> {
     }
 
     fn receive(&mut self, deadline: Nanos) {
-        let Some(connection) = self.client.connection.as_mut() else {
+        let Some(connection) = self.client.core.connection.as_mut() else {
             return self.break_off(&Broken::Io("the connection is closed".into()));
         };
-        let (id, response) = match connection.receive(deadline) {
+        let (id, response) = match connection.wire.receive(Limits::at(deadline)) {
             Ok(reply) => reply,
             Err(broken) => return self.break_off(&broken),
         };
@@ -230,16 +251,15 @@ impl<'c> Pipeline<'c> {
         self.bytes -= entry.bytes;
         let outcome = match response {
             Response::Written { index, first_seq, last_seq } => {
-                self.client.judge_first_cluster(None);
-                self.client.route.answered();
+                self.client.core.answered(Subject::Cluster);
                 Ok(Written { index, first_seq, last_seq })
             }
             Response::Error(reply) => {
-                self.client.judge_first_cluster(Some(&reply));
+                self.client.core.judge_first_cluster(Some(&reply));
                 if !self.leaving {
                     self.leave_after(&reply);
                 }
-                Err(self.client.refused(reply))
+                Err(self.client.core.refused(reply))
             }
             other => {
                 let endpoint = self.client.endpoint().to_owned();
@@ -252,32 +272,19 @@ impl<'c> Pipeline<'c> {
 
     /// Gives everything in flight its outcome, in order, and drops the connection.
     fn break_off(&mut self, broken: &Broken) {
-        self.client.connection = None;
+        self.client.core.connection = None;
         if !self.leaving && !matches!(broken, Broken::Protocol(_)) {
-            self.client.route.rotate();
+            self.client.core.route.rotate();
         }
         self.leaving = false;
         self.buffer.clear();
         self.bytes = 0;
         let sent_id = std::mem::take(&mut self.sent_id);
         for (id, entry) in std::mem::take(&mut self.in_flight) {
-            let attempt = if id > sent_id {
-                Attempt::NotSent(broken.to_string())
-            } else {
-                match broken {
-                    Broken::Unreachable(cause) | Broken::Silent(cause) | Broken::Io(cause) => {
-                        Attempt::Lost(cause.clone())
-                    }
-                    Broken::Protocol(cause) => Attempt::Protocol(cause.clone()),
-                    // Only the frame that the server names is known to be refused, unless the code
-                    // implies that all accepted requests were answered.
-                    Broken::Closed(reply, about) if *about == id || comes_last(reply.code) => {
-                        Attempt::Refused(reply.clone())
-                    }
-                    Broken::Closed(reply, _) => Attempt::Lost(reply.to_string()),
-                }
-            };
-            let error = self.client.failure(attempt, Effect::Unknown);
+            let sent_as = (id <= sent_id).then_some(id);
+            let attempt =
+                Unanswered { cause: broken.clone(), sent_as, was_alone: false }.into_attempt();
+            let error = self.client.core.failure(attempt, Effect::Unknown);
             self.done.push_back((entry.ticket, Err(error)));
         }
     }
@@ -285,8 +292,8 @@ impl<'c> Pipeline<'c> {
     /// Decides after a refusal whether the next write is sent to another node.
     fn leave_after(&mut self, reply: &ErrorReply) {
         match reply.code {
-            ErrorCode::NotLeader => self.client.route.redirected(named_leader(reply)),
-            ErrorCode::ShuttingDown => self.client.route.goes_away(),
+            ErrorCode::NotLeader => self.client.core.route.redirected(named_leader(reply)),
+            ErrorCode::ShuttingDown => self.client.core.route.goes_away(),
             _ => return,
         }
         self.leaving = true;
@@ -297,20 +304,15 @@ impl<'c> Pipeline<'c> {
     fn leave(&mut self) {
         if self.leaving && self.in_flight.is_empty() {
             self.leaving = false;
-            self.client.connection = None;
+            self.client.core.connection = None;
         }
     }
-}
-
-/// Whether a server that closes the connection with this code has answered everything that it took.
-const fn comes_last(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::ShuttingDown | ErrorCode::IdleTimeout)
 }
 
 impl Drop for Pipeline<'_> {
     fn drop(&mut self) {
         if self.leaving || !self.in_flight.is_empty() {
-            self.client.connection = None;
+            self.client.core.connection = None;
         }
     }
 }

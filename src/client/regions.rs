@@ -30,11 +30,15 @@ mod spread;
 
 pub(crate) use binding::Binding;
 
-use crate::connection::left;
+use crate::blocking::{block_on, left};
+use crate::core::connect::Subject;
+use crate::core::deadline::TRIES_MIN;
+use crate::core::home::Home;
+use crate::core::session::without_session;
+use crate::core::{Health, Wire};
 use crate::scan::Source;
 use crate::{
-    Client, ClientError, ClientOptions, Found, Home, Scan, ScanOptions, Session, SessionState,
-    Subject, TRIES_MIN, Written,
+    Client, ClientError, ClientOptions, Found, Scan, ScanOptions, Session, SessionState, Written,
 };
 use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
@@ -86,11 +90,12 @@ impl Regions {
 
     pub(crate) fn in_cluster(options: ClientOptions, cluster: &Home) -> Result<Self, ClientError> {
         let client = Client::connected(options, Some(Binding::default()), cluster.clone())?;
-        let home = client.binding.as_ref().and_then(Binding::region).unwrap_or(RegionId::FIRST);
+        let home =
+            client.core.binding.as_ref().and_then(Binding::region).unwrap_or(RegionId::FIRST);
         // Without a login, no map arrives. Requests then go to the endpoints' region, which reports
         // the error.
         let map = [Region { id: home, ..Region::whole() }].iter().collect();
-        let mut regions = Self::new(client.options.clone(), map, home);
+        let mut regions = Self::new(ClientOptions::clone(&client.core.options), map, home);
         regions.cluster = cluster.clone();
         regions.clients.insert(home, client);
         regions.take_news(home);
@@ -171,9 +176,9 @@ impl Regions {
             let options = ClientOptions { endpoints: endpoints.clone(), ..self.options.clone() };
             let mut client = Client::unconnected(options, endpoints);
             if !self.is_fixed {
-                client.binding = Some(Binding::to(region));
-                client.home = self.cluster.clone();
-                client.has_mapped_endpoints = true;
+                client.core.binding = Some(Binding::to(region));
+                client.core.home = self.cluster.clone();
+                client.core.has_mapped_endpoints = true;
             }
             client.explain(self.explains);
             self.clients.insert(region, client);
@@ -219,7 +224,7 @@ impl Regions {
     pub fn reconnect(&mut self) {
         let home = self.home;
         let current = self.current;
-        self.clients.entry(home).and_modify(|client| client.connection = None);
+        self.clients.entry(home).and_modify(|client| client.core.connection = None);
         self.reach(home, self.options.timeout);
         self.current = current;
     }
@@ -236,7 +241,7 @@ impl Regions {
 
     /// Takes the map that a client has received with a new connection.
     fn take_news(&mut self, region: RegionId) {
-        let binding = self.clients.get_mut(&region).and_then(|client| client.binding.as_mut());
+        let binding = self.clients.get_mut(&region).and_then(|client| client.core.binding.as_mut());
         if let Some(news) = binding.and_then(Binding::take_news) {
             self.learn(news.iter());
         }
@@ -246,7 +251,7 @@ impl Regions {
         self.map.extend(records);
         for region in self.map.iter().filter(|region| region.epoch > 0) {
             if let Some(client) = self.clients.get_mut(&region.id) {
-                region.addresses.iter().for_each(|address| client.route.add(address));
+                region.addresses.iter().for_each(|address| client.core.route.add(address));
             }
         }
     }
@@ -269,7 +274,7 @@ impl Regions {
     ) -> Result<T, ClientError> {
         let state = self.sessions.remove(&region);
         let client = self.client(region)?;
-        let deadline = client.deadline();
+        let deadline = client.core.deadline();
 
         if let Some(state) = state {
             let mut session = client.resume_session(state);
@@ -286,15 +291,9 @@ impl Regions {
         }
 
         let begin = |client: &mut Client| client.session().map(Session::suspend);
-        let begun = client.with_timeout(left(&client.clock, deadline), begin);
-        let state = begun.map_err(|error| match error.effect() {
-            // A session may have begun, but the write itself was not sent.
-            Effect::Unknown => {
-                ClientError::NotSent { cause: format!("no session could begin: {error}") }
-            }
-            _ => error,
-        })?;
-        let (outcome, state) = client.with_timeout(left(&client.clock, deadline), |client| {
+        let begun = client.with_timeout(client.core.left(deadline), begin);
+        let state = begun.map_err(without_session)?;
+        let (outcome, state) = client.with_timeout(client.core.left(deadline), |client| {
             let mut session = client.resume_session(state);
             (call(&mut session), session.suspend())
         });
@@ -310,7 +309,7 @@ impl Regions {
         mut attempt: impl FnMut(&mut Self, RegionId) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         let clock = OsClock::new();
-        let timeout = self.last_client().options.timeout;
+        let timeout = self.last_client().core.timeout;
         let deadline = clock.now().plus(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let version = |region: &Region| (region.id, region.epoch);
         let mut moves = 0;
@@ -319,7 +318,7 @@ impl Regions {
             let region = chosen.0;
             let is_delayed = self.find_if_away(region, &clock, deadline) || moves > 0;
             let client = self.client(region)?;
-            let own_timeout = client.options.timeout;
+            let own_timeout = client.core.timeout;
             client.set_timeout(if is_delayed { left(&clock, deadline) } else { timeout });
             let outcome = attempt(self, region);
             self.client(region)?.set_timeout(own_timeout);
@@ -363,7 +362,7 @@ impl Regions {
                 break;
             }
             // A new connection brings a new map.
-            self.clients.entry(other).and_modify(|client| client.connection = None);
+            self.clients.entry(other).and_modify(|client| client.core.connection = None);
             if self.reach(other, left(clock, deadline)) && self.reach(region, left(clock, deadline))
             {
                 break;
@@ -375,12 +374,12 @@ impl Regions {
     /// `left`.
     fn reach(&mut self, region: RegionId, left: Duration) -> bool {
         let Ok(client) = self.client(region) else { return false };
-        if client.connection.as_ref().is_some_and(|open| !open.is_stale()) {
+        if client.core.connection.as_ref().is_some_and(|open| open.wire.health() == Health::Open) {
             return true;
         }
-        client.connection = None;
-        let until = client.clock.now().plus((left / TRIES_MIN).as_nanos() as u64);
-        let is_connected = client.ensure_connected(Subject::Cluster, until).is_ok();
+        client.core.connection = None;
+        let until = client.core.after(left / TRIES_MIN);
+        let is_connected = block_on(client.core.ensure_connected(Subject::Cluster, until)).is_ok();
         self.take_news(region);
         is_connected
     }

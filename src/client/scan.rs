@@ -1,10 +1,11 @@
 //! All keys of a range or prefix at one moment, fetched page by page.
 
-use super::{Client, ClientError, Lineage, Regions, Staleness};
+use crate::blocking::block_on;
+use crate::core::lineage::Lineage;
+use crate::core::scan::{Page, Pager};
+use crate::{Client, ClientError, Regions, Staleness};
 use beachdb_base::{RegionId, SequenceNumber};
-use beachdb_proto::{ScanEntry, ScanRange, ScanReply, ScanRequest};
-use bytes::Bytes;
-use std::collections::VecDeque;
+use beachdb_proto::{ScanEntry, ScanRequest};
 
 /// What to scan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -50,19 +51,10 @@ impl ScanOptions {
 #[derive(Debug)]
 pub struct Scan<'c> {
     source: Source<'c>,
-    options: ScanOptions,
+    pager: Pager,
     /// Each region that was read, with its read snapshot.
     snapshots: Vec<(RegionId, SequenceNumber)>,
-    page: VecDeque<ScanEntry>,
-    resume: Vec<u8>,
-    left: u64,
-    more: bool,
     staleness: Option<Staleness>,
-    /// The key that was shown last.
-    last: Option<Bytes>,
-    lineage: Lineage,
-    /// The error from the last fetch. It is kept until the iterator returns it.
-    failure: Option<ClientError>,
 }
 
 #[derive(Debug)]
@@ -71,42 +63,21 @@ pub(super) enum Source<'c> {
     Regions(&'c mut Regions),
 }
 
-/// A page, and its age if the scan is stale.
-pub(super) type Page = (ScanReply, Option<Staleness>);
-
 pub(super) fn read_page(
     client: &mut Client,
     request: &ScanRequest<'_>,
     is_stale: bool,
     lineage: &mut Lineage,
 ) -> Result<Page, ClientError> {
-    client.within(lineage, |client| match is_stale {
-        true => client.scan_page_stale(request).map(|(reply, staleness)| (reply, Some(staleness))),
-        false => client.scan_page(request).map(|reply| (reply, None)),
-    })
+    block_on(client.core.within(lineage).read_page(request, is_stale))
 }
 
 impl<'c> Scan<'c> {
     pub(super) fn new(source: Source<'c>, options: ScanOptions) -> Self {
-        let left = options.limit.unwrap_or(u64::MAX);
-        let page = VecDeque::new();
-        let resume = Vec::new();
-        let more = left > 0;
-        let mut scan = Self {
-            source,
-            options,
-            snapshots: Vec::new(),
-            page,
-            resume,
-            left,
-            more,
-            staleness: None,
-            last: None,
-            lineage: Lineage::default(),
-            failure: None,
-        };
-        if more {
-            scan.failure = scan.fetch().err();
+        let pager = Pager::new(options);
+        let mut scan = Self { source, pager, snapshots: Vec::new(), staleness: None };
+        if scan.pager.needs_page() {
+            scan.fetch();
         }
         scan
     }
@@ -117,7 +88,7 @@ impl<'c> Scan<'c> {
     pub const fn snapshot(&self) -> SequenceNumber {
         match self.snapshots.as_slice() {
             [.., (_, last)] => *last,
-            [] => self.options.snapshot,
+            [] => self.pager.snapshot(),
         }
     }
 
@@ -137,7 +108,7 @@ impl<'c> Scan<'c> {
         else {
             return true;
         };
-        let next = self.resume_key().and_then(|key| match self.options.reverse {
+        let next = self.resume_key().and_then(|key| match self.pager.options().reverse {
             true => regions.map().owner_before(key),
             false => regions.map().owner(key),
         });
@@ -155,54 +126,23 @@ impl<'c> Scan<'c> {
     /// reached, another scan can continue here. A reverse scan continues with the keys before it.
     #[must_use]
     pub fn resume_key(&self) -> Option<&[u8]> {
-        if self.options.reverse && !self.page.is_empty() {
-            return self.last.as_deref();
-        }
-        if let Some(entry) = self.page.front() {
-            return Some(&entry.key);
-        }
-        (!self.resume.is_empty()).then_some(&self.resume)
+        self.pager.resume_key()
     }
 
-    fn fetch(&mut self) -> Result<(), ClientError> {
-        let page_entries = match self.options.page_entries {
-            0 => u32::MAX,
-            n => n,
-        };
-        let range = match &self.options.prefix {
-            Some(prefix) => ScanRange::Prefix(prefix),
-            None => ScanRange::Range { start: &self.options.start, end: &self.options.end },
-        };
-        let request = ScanRequest {
-            range,
-            resume: &self.resume,
-            snapshot: self.options.snapshot,
-            limit: u64::from(page_entries).min(self.left) as u32,
-            max_bytes: 0,
-            keys_only: self.options.keys_only,
-            reverse: self.options.reverse,
-        };
+    fn fetch(&mut self) {
         let regions_before = self.snapshots.len();
-        let (reply, staleness) = match &mut self.source {
-            Source::Regions(regions) => regions.scan_page(
-                &request,
-                self.options.stale,
-                &mut self.snapshots,
-                &mut self.lineage,
-            )?,
-            Source::Client(client) => {
-                let page = read_page(client, &request, self.options.stale, &mut self.lineage)?;
-                self.options.snapshot = page.0.snapshot;
-                page
+        let staleness = match &mut self.source {
+            Source::Client(client) => block_on(self.pager.fetch(&mut client.core)),
+            Source::Regions(regions) => {
+                let is_stale = self.pager.options().stale;
+                let (request, lineage) = self.pager.request();
+                let outcome = regions.scan_page(&request, is_stale, &mut self.snapshots, lineage);
+                self.pager.accept(outcome)
             }
         };
         if self.snapshots.len() > regions_before || self.staleness.is_none() {
             self.staleness = older(self.staleness, staleness);
         }
-        self.more = reply.resume.is_some();
-        self.resume = reply.resume.unwrap_or_default();
-        self.page = reply.entries.into();
-        Ok(())
     }
 }
 
@@ -215,24 +155,9 @@ impl Iterator for Scan<'_> {
     type Item = Result<ScanEntry, ClientError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while self.page.is_empty() {
-            if let Some(error) = self.failure.take() {
-                self.more = false;
-                return Some(Err(error));
-            }
-            if !self.more || self.left == 0 {
-                return None;
-            }
-            self.failure = self.fetch().err();
+        while self.pager.needs_page() {
+            self.fetch();
         }
-        if self.left == 0 {
-            return None;
-        }
-        self.left -= 1;
-        let entry = self.page.pop_front()?;
-        if self.options.reverse {
-            self.last = Some(entry.key.clone());
-        }
-        Some(Ok(entry))
+        self.pager.pop()
     }
 }

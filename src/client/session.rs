@@ -33,77 +33,21 @@
 //! A session does not survive this process. To continue after a crash, a client would have to store
 //! the session's numbers on its own disk before each write.
 
-use super::connection::left;
-use super::{BACKOFF, Client, ClientError, Lineage, Progress, Ticket, Written};
+use crate::blocking::{Progress, block_on};
+use crate::core::call::BACKOFF;
+use crate::core::keys::{Outcome, Write, check_batch};
+use crate::core::lineage::Lineage;
+use crate::core::session::{Ending, Open, Verdict};
+use crate::{Client, ClientError, Ticket, Written};
 use beachdb_base::Nanos;
 use beachdb_base::backoff::Backoff;
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
-use beachdb_base::limits::MAX_SESSION_WINDOW;
-use beachdb_base::txn::TxnResult;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Registered, Request, Response};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
 
-/// The numbers of a session: its id, and which of its writes are open. [`Session::suspend`] gives
-/// it, [`Client::resume_session`] takes it, on the same or another connection to the cluster; never
-/// two at once.
-///
-/// A client with an event loop of its own sends the writes itself: it asks
-/// [`is_full`](Self::is_full), takes a sequence by [`begin`](Self::begin), puts it into the batch
-/// by [`number`](Self::number) before each try, and calls [`end`](Self::end) when the outcome is
-/// known or given up.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SessionState {
-    client_id: u64,
-    window: u64,
-    next: u64,
-    open: BTreeSet<u64>,
-    lineage: Lineage,
-}
-
-impl SessionState {
-    fn new(registered: Registered, lineage: Lineage) -> Self {
-        // A newer server may offer a larger window than this version's batches allow.
-        let window = registered.window.min(MAX_SESSION_WINDOW.into()).into();
-        Self { client_id: registered.client_id, window, next: 1, open: BTreeSet::new(), lineage }
-    }
-
-    /// The id that the cluster gave out.
-    #[must_use]
-    pub const fn client_id(&self) -> u64 {
-        self.client_id
-    }
-
-    /// The client no longer needs the outcomes below this sequence.
-    #[must_use]
-    pub fn acked_below(&self) -> u64 {
-        self.open.first().copied().unwrap_or(self.next)
-    }
-
-    /// Whether no write may begin before the oldest open one has ended.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.next - self.acked_below() >= self.window
-    }
-
-    /// The sequence of the next write, which is open from now on.
-    pub fn begin(&mut self) -> u64 {
-        let sequence = self.next;
-        self.open.insert(sequence);
-        self.next += 1;
-        sequence
-    }
-
-    /// Closes a write whose outcome is known or no longer needed.
-    pub fn end(&mut self, sequence: u64) {
-        self.open.remove(&sequence);
-    }
-
-    /// Stamps `batch` with the session's id, this sequence, and the current *acked below*.
-    pub fn number(&self, sequence: u64, batch: &mut WriteBatch) {
-        batch.set_client(self.client_id, sequence, self.acked_below());
-    }
-}
+pub use crate::core::session::SessionState;
 
 /// A client whose writes are applied exactly once, even if they are retried. [`Client::session`]
 /// creates it, and the [module](self) has the rules.
@@ -118,42 +62,14 @@ impl Client {
     /// Begins a session for exactly-once writes, which costs one commit. The cluster keeps a few
     /// thousand of them and drops the one unused the longest: use one for many writes.
     pub fn session(&mut self) -> Result<Session<'_>, ClientError> {
-        let deadline = self.deadline();
-        let state = self.register(Lineage::default(), deadline)?;
+        let deadline = self.core.deadline();
+        let state = block_on(self.core.register(Lineage::default(), deadline))?;
         Ok(self.resume_session(state))
     }
 
     /// Continues a session that was [suspended](Session::suspend).
     pub const fn resume_session(&mut self, state: SessionState) -> Session<'_> {
         Session { client: self, state }
-    }
-
-    /// Registers until it succeeds. A lost reply leaves an unused session behind.
-    fn register(
-        &mut self,
-        mut lineage: Lineage,
-        deadline: Nanos,
-    ) -> Result<SessionState, ClientError> {
-        let mut backoff = BACKOFF;
-        loop {
-            let until = self.try_deadline(deadline);
-            let register = |client: &mut Self| client.try_once(&Request::Register, until, deadline);
-            let error = match self.within(&mut lineage, register) {
-                Ok(Response::Registered(registered)) => {
-                    return Ok(SessionState::new(registered, lineage));
-                }
-                Ok(other) => return Err(self.unexpected(Opcode::Register, &other)),
-                Err(error) => error,
-            };
-            let lost = matches!(error, ClientError::Unknown { .. });
-            if !lost && !error.safe_to_retry() {
-                return Err(error);
-            }
-            self.move_on(&error);
-            if !self.back_off(&mut backoff, error.retry_after(), deadline) {
-                return Err(error);
-            }
-        }
     }
 }
 
@@ -177,21 +93,17 @@ impl Session<'_> {
 
     /// Sets a key, once.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<Written, ClientError> {
-        let mut batch = WriteBatch::new();
-        batch.put(key, value)?;
-        self.write_as(Opcode::Put, &mut batch)
+        self.send(Write::put(key, value, None)?)
     }
 
     /// Deletes a key exactly once, whether or not it exists.
     pub fn delete(&mut self, key: &[u8]) -> Result<Written, ClientError> {
-        let mut batch = WriteBatch::new();
-        batch.delete(key)?;
-        self.write_as(Opcode::Delete, &mut batch)
+        self.send(Write::delete(key, None)?)
     }
 
     /// Applies a batch atomically, once.
     pub fn write(&mut self, batch: &WriteBatch) -> Result<Written, ClientError> {
-        self.write_as(Opcode::Write, &mut batch.clone())
+        self.send(Write::batch(Cow::Borrowed(batch))?)
     }
 
     /// Sets a key if it is as expected, once; see [`Client::put_if`]. A retry of it gets the first
@@ -202,76 +114,42 @@ impl Session<'_> {
         value: &[u8],
         expect: Expect,
     ) -> Result<Written, ClientError> {
-        let mut batch = WriteBatch::new();
-        batch.put(key, value)?;
-        batch.require(key, expect)?;
-        self.write_as(Opcode::Put, &mut batch)
+        self.send(Write::put(key, value, Some(expect))?)
     }
 
     /// Deletes a key if it is as expected, once; see [`Client::put_if`].
     pub fn delete_if(&mut self, key: &[u8], expect: Expect) -> Result<Written, ClientError> {
-        let mut batch = WriteBatch::new();
-        batch.delete(key)?;
-        batch.require(key, expect)?;
-        self.write_as(Opcode::Delete, &mut batch)
+        self.send(Write::delete(key, Some(expect))?)
     }
 
-    fn write_as(&mut self, opcode: Opcode, batch: &mut WriteBatch) -> Result<Written, ClientError> {
-        check(batch)?;
-        self.write_checked(opcode, batch)
-    }
-
-    pub(super) fn write_checked<T: Outcome>(
-        &mut self,
-        opcode: Opcode,
-        batch: &mut WriteBatch,
-    ) -> Result<T, ClientError> {
-        let mut write = Open::new(&mut self.state, self.client);
-        let deadline = write.deadline;
-        let mut backoff = BACKOFF;
+    pub(super) fn send<T: Outcome>(&mut self, mut write: Write<'_>) -> Result<T, ClientError> {
+        let mut open = Open::new(self.state.begin(), &self.client.core);
         let outcome = loop {
-            self.state.number(write.sequence, batch);
-            match write.judge(self.try_write(opcode, batch, deadline)) {
-                Verdict::Done(outcome) => break outcome,
-                Verdict::Again(error) => {
-                    self.client.move_on(&error);
-                    if !self.client.back_off(&mut backoff, error.retry_after(), deadline) {
-                        break Err(write.honest(error));
-                    }
-                }
-                Verdict::NewSession(endpoint) => match self.register_again(deadline) {
+            let (sequence, mut lineage) = (open.sequence, std::mem::take(&mut self.state.lineage));
+            let number = |batch: &mut WriteBatch| self.state.number(sequence, batch);
+            let core = &mut self.client.core;
+            let ending =
+                block_on(core.write_in_session(&mut write, &mut open, &mut lineage, number));
+            self.state.lineage = lineage;
+
+            match ending {
+                Ending::Done(outcome) => break outcome,
+                Ending::Evicted(endpoint) => match self.register_again(open.deadline) {
                     Ok(state) => {
                         self.state = state;
-                        write.sequence = self.state.begin();
+                        open.sequence = self.state.begin();
                     }
                     Err(e) => break Err(evicted(endpoint, &e)),
                 },
             }
         };
-        self.state.end(write.sequence);
+        self.state.end(open.sequence);
         outcome
     }
 
     /// Registers the successor of an evicted session, in the same cluster.
     fn register_again(&mut self, deadline: Nanos) -> Result<SessionState, ClientError> {
-        self.client.register(self.state.lineage.clone(), deadline)
-    }
-
-    fn try_write<T: Outcome>(
-        &mut self,
-        opcode: Opcode,
-        batch: &WriteBatch,
-        deadline: Nanos,
-    ) -> Result<T, ClientError> {
-        let until = self.client.write_deadline(batch.as_bytes().len(), deadline);
-        let batch = BatchRef::parse(batch.as_bytes())?;
-        let request = match opcode {
-            Opcode::Txn => Request::Txn(batch),
-            opcode => Request::Write { opcode, batch },
-        };
-        let write = |client: &mut Client| client.try_once(&request, until, deadline);
-        let response = self.client.within(&mut self.state.lineage, write)?;
-        T::of(&response).ok_or_else(|| self.client.unexpected(opcode, &response))
+        block_on(self.client.core.register(self.state.lineage.clone(), deadline))
     }
 
     /// Writes many batches, each once, with up to `window` in flight, and returns an outcome for
@@ -288,9 +166,7 @@ impl Session<'_> {
         let mut backoff = BACKOFF;
         loop {
             let before = many.outcomes.len();
-            let outer = std::mem::replace(&mut self.client.required, self.state.lineage.clone());
             many.round(self, &mut source, window);
-            self.state.lineage = std::mem::replace(&mut self.client.required, outer);
             many.renew(self);
             if many.again.is_empty() && many.healthy {
                 return many.outcomes.into_values().collect();
@@ -303,37 +179,6 @@ impl Session<'_> {
     }
 }
 
-/// The result of a write, as decoded from its reply.
-pub(super) trait Outcome: Sized {
-    /// Returns `None` if the response is of a different kind.
-    fn of(response: &Response) -> Option<Self>;
-}
-
-impl Outcome for Written {
-    fn of(response: &Response) -> Option<Self> {
-        match *response {
-            Response::Written { index, first_seq, last_seq } => {
-                Some(Self { index, first_seq, last_seq })
-            }
-            _ => None,
-        }
-    }
-}
-
-impl Outcome for TxnResult {
-    fn of(response: &Response) -> Option<Self> {
-        match response {
-            Response::Txn(result) => Some(result.clone()),
-            _ => None,
-        }
-    }
-}
-
-/// Refuses an invalid batch before it is sent.
-fn check(batch: &WriteBatch) -> Result<(), ClientError> {
-    Ok(BatchRef::parse(batch.as_bytes())?.check_user()?)
-}
-
 /// The session was evicted, and there is no new one.
 fn evicted(endpoint: String, why: &ClientError) -> ClientError {
     let message = format!(
@@ -341,88 +186,6 @@ fn evicted(endpoint: String, why: &ClientError) -> ClientError {
     );
     let reply = ErrorReply::new(ErrorCode::UnknownSession, Effect::NotApplied, message);
     ClientError::Refused { endpoint, reply }
-}
-
-/// A write that has no outcome yet.
-#[derive(Debug)]
-struct Open {
-    sequence: u64,
-    deadline: Nanos,
-    /// A try of it was lost: it may have been applied.
-    maybe_applied: bool,
-    /// All its attempts go to one region, because a router owns the client.
-    has_one_region: bool,
-}
-
-/// What the outcome of a try means for its write.
-enum Verdict<T> {
-    Done(Result<T, ClientError>),
-    /// The write is retried. The error is returned if no time is left.
-    Again(ClientError),
-    /// This endpoint has reported that the session no longer exists. The write was not applied in
-    /// it.
-    NewSession(String),
-}
-
-impl Open {
-    fn new(state: &mut SessionState, client: &Client) -> Self {
-        let deadline = client.deadline();
-        let has_one_region = client.binding.is_some();
-        Self { sequence: state.begin(), deadline, maybe_applied: false, has_one_region }
-    }
-
-    fn judge<T>(&mut self, outcome: Result<T, ClientError>) -> Verdict<T> {
-        let error = match outcome {
-            Ok(done) => return Verdict::Done(Ok(done)),
-            Err(error) => error,
-        };
-        match (error.code(), error.effect()) {
-            (Some(ErrorCode::UnknownSession), _) if self.maybe_applied => {
-                Verdict::Done(Err(self.honest(error)))
-            }
-            // No earlier attempt can have been applied, and the server reports that this one was
-            // not.
-            (Some(ErrorCode::UnknownSession), _) => Verdict::NewSession(match error {
-                ClientError::Refused { endpoint, .. } | ClientError::Unknown { endpoint, .. } => {
-                    endpoint
-                }
-                _ => String::new(),
-            }),
-            // The session stores this outcome, so every attempt gets the same one.
-            (Some(ErrorCode::ConditionFailed), _) => Verdict::Done(Err(error)),
-            // The region checks its range only after it has found that the session has no outcome
-            // of this write.
-            (Some(ErrorCode::Moved | ErrorCode::CrossRegion), _) if self.has_one_region => {
-                Verdict::Done(Err(error))
-            }
-            // Somebody else writes with the numbers of this session.
-            (Some(ErrorCode::SessionStale), _) => Verdict::Done(Err(error)),
-            (_, Effect::Unknown) if matches!(error, ClientError::Unknown { .. }) => {
-                self.maybe_applied = true;
-                Verdict::Again(error)
-            }
-            _ if error.safe_to_retry() => Verdict::Again(error),
-            _ => Verdict::Done(Err(self.honest(error))),
-        }
-    }
-
-    /// Converts the error of the last attempt to the error of the whole write, which an earlier
-    /// attempt may have applied.
-    fn honest(&self, error: ClientError) -> ClientError {
-        if !self.maybe_applied || matches!(error.effect(), Effect::Applied | Effect::Unknown) {
-            return error;
-        }
-        let code = error.code();
-        let cause =
-            format!("an earlier attempt got no reply, and the last attempt failed: {error}");
-        let endpoint = match error {
-            ClientError::Refused { endpoint, .. } | ClientError::Protocol { endpoint, .. } => {
-                endpoint
-            }
-            _ => "(no endpoint)".to_owned(),
-        };
-        ClientError::Unknown { endpoint, cause, code }
-    }
 }
 
 /// One of many batches.
@@ -459,6 +222,7 @@ impl<'b> Many<'b> {
         let mut queue = std::mem::take(&mut self.again);
         let mut in_flight: BTreeMap<Ticket, Item<'b>> = BTreeMap::new();
         let mut pipeline = client.pipeline(window);
+        pipeline.stay_in(state.lineage.clone());
         let mut scratch = WriteBatch::new();
         loop {
             while self.healthy && !pipeline.is_full() {
@@ -467,9 +231,9 @@ impl<'b> Many<'b> {
                     None if state.is_full() => break,
                     None => match self.progress.next_of(pipeline.client(), source) {
                         Some((at, batch)) => {
-                            match check(batch).and(self.progress.check(pipeline.client())) {
+                            match check_batch(batch).and(self.progress.check(pipeline.client())) {
                                 Ok(()) => {
-                                    let open = Open::new(state, pipeline.client());
+                                    let open = Open::new(state.begin(), &pipeline.client().core);
                                     Item { at, batch, open }
                                 }
                                 Err(e) => {
@@ -483,8 +247,10 @@ impl<'b> Many<'b> {
                 };
                 scratch.clone_from(item.batch);
                 state.number(item.open.sequence, &mut scratch);
-                let until =
-                    pipeline.client().write_deadline(scratch.as_bytes().len(), item.open.deadline);
+                let until = pipeline
+                    .client()
+                    .core
+                    .write_deadline(scratch.as_bytes().len(), item.open.deadline);
                 match pipeline.submit_until(&scratch, until) {
                     Ok(ticket) => drop(in_flight.insert(ticket, item)),
                     Err(e) => self.settle(pipeline.client(), state, item, Err(e)),
@@ -494,6 +260,8 @@ impl<'b> Many<'b> {
             let item = in_flight.remove(&ticket).expect("each ticket is answered once");
             self.settle(pipeline.client(), state, item, outcome);
         }
+        state.lineage = pipeline.lineage();
+
         // Retries that were not sent in this round keep their order, ahead of new batches.
         self.again.extend(queue);
         self.again.make_contiguous().sort_by_key(|(item, _)| item.open.sequence);
@@ -557,11 +325,11 @@ impl<'b> Many<'b> {
     fn pause(&mut self, session: &mut Session<'_>, backoff: &mut Backoff) {
         let Session { client, state } = session;
         let Some((_, error)) = self.again.back() else { return };
-        client.move_on(error);
+        client.core.move_on(error);
         let wait = self.again.iter().map(|(_, error)| error.retry_after()).max();
-        let pause_for = client.next_pause(backoff, wait.unwrap_or_default());
+        let pause_for = client.core.next_pause(backoff, wait.unwrap_or_default());
         for (item, error) in std::mem::take(&mut self.again) {
-            if pause_for < left(&client.clock, item.open.deadline) {
+            if pause_for < client.core.left(item.open.deadline) {
                 self.again.push_back((item, error));
             } else {
                 state.end(item.open.sequence);
@@ -569,8 +337,8 @@ impl<'b> Many<'b> {
             }
         }
         if !self.again.is_empty() {
-            client.pause(pause_for);
-            client.retries += self.again.len() as u64;
+            block_on(client.core.pause(pause_for));
+            client.core.retries += self.again.len() as u64;
         }
     }
 }

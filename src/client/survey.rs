@@ -1,7 +1,7 @@
 //! Sends one SURVEY to the peer port of a node, and blocks until its reply.
 
 use crate::ClientTls;
-use crate::socket::Socket;
+use crate::blocking::socket::Socket;
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};

@@ -45,6 +45,7 @@ pub use list::Tables;
 pub use row::Row;
 pub use scan::{RowRange, Rows, StoredRow};
 
+use crate::blocking::block_on;
 use crate::{ScanOptions, Written};
 use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::WriteBatch;
@@ -163,7 +164,7 @@ impl Table {
         mut change: impl FnMut(&mut Row),
     ) -> Result<Written, TableError> {
         let encoded = self.encode_key(key)?;
-        let deadline = writer.client().deadline();
+        let deadline = writer.client().core.deadline();
         let mut backoff = CONFLICT_BACKOFF;
         loop {
             let (old, expect) = match self.get(writer, key)? {
@@ -183,7 +184,7 @@ impl Table {
                 Err(error) if error.failed_condition().is_some() => {}
                 outcome => return Ok(outcome?),
             }
-            if !writer.client().back_off(&mut backoff, Duration::ZERO, deadline) {
+            if !block_on(writer.client().core.back_off(&mut backoff, Duration::ZERO, deadline)) {
                 return Err(TableError::Contended { key: text::quote(&encoded) });
             }
         }

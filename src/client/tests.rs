@@ -4,7 +4,8 @@ mod clusters;
 mod deadlines;
 
 use super::*;
-use beachdb_base::NodeId;
+use beachdb_base::limits::MAX_KEY_BYTES;
+use beachdb_base::{Nanos, NodeId};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, HEADER_BYTES};
 use beachdb_proto::response::encode_connection_error;
 use beachdb_proto::{ScanRange, inline};
@@ -17,7 +18,7 @@ use std::time::Instant;
 /// A call that takes so long waits for what it should not, until `LONG` is over: the busiest
 /// machine is faster.
 const SOON: Duration = Duration::from_secs(10);
-const LONG: Duration = Duration::from_secs(45);
+pub(super) const LONG: Duration = Duration::from_secs(45);
 
 /// One accepted connection of the scripted server.
 pub(super) struct Peer {
@@ -125,7 +126,7 @@ pub(super) fn client_of(endpoints: impl IntoIterator<Item = impl Into<String>>) 
     Client::with_options(options).unwrap()
 }
 
-fn written(n: u64) -> Response {
+pub(super) fn written(n: u64) -> Response {
     Response::Written {
         index: LogIndex(n),
         first_seq: SequenceNumber(n),

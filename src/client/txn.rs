@@ -27,12 +27,12 @@
 //! [`ClientError::Unknown`]. [`Session::txn`] is applied once. A transaction that only reads is
 //! retried like a read.
 
-use super::{Client, ClientError, Session};
-use beachdb_base::batch::{BatchRef, WriteBatch, prefix_end};
-use beachdb_base::limits::MAX_BATCH_OPS;
+use crate::blocking::block_on;
+use crate::core::keys::Write;
+use crate::{Client, ClientError, Session};
+use beachdb_base::batch::prefix_end;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp, TxnResult};
 use beachdb_base::{LeaseId, SequenceNumber};
-use beachdb_proto::{Opcode, Request, Response};
 
 /// A transaction that is being built. `C` commits it: a [`Client`], or a [`Session`].
 #[derive(Debug)]
@@ -53,28 +53,7 @@ impl Client {
     /// Executes a transaction. If it succeeds, one of its two lists of operations was executed; see
     /// [`Client::txn`].
     pub fn commit(&mut self, txn: &Txn) -> Result<TxnResult, ClientError> {
-        let batch = encode(txn)?;
-        let request = Request::Txn(BatchRef::parse(batch.as_bytes())?);
-        let response = self.call(&request);
-        self.as_txn_result(response)
-    }
-
-    /// Like [`Client::commit`], but the transaction must be safe to execute twice.
-    pub(super) fn commit_repeatedly(&mut self, txn: &Txn) -> Result<TxnResult, ClientError> {
-        let batch = encode(txn)?;
-        let request = Request::Txn(BatchRef::parse(batch.as_bytes())?);
-        let response = self.call_repeatedly(&request, |_| None);
-        self.as_txn_result(response)
-    }
-
-    fn as_txn_result(
-        &mut self,
-        response: Result<Response, ClientError>,
-    ) -> Result<TxnResult, ClientError> {
-        match response.map_err(explain)? {
-            Response::Txn(result) => Ok(result),
-            other => Err(self.unexpected(Opcode::Txn, &other)),
-        }
+        block_on(self.core.commit(txn))
     }
 }
 
@@ -86,17 +65,8 @@ impl Session<'_> {
 
     /// Executes a transaction, once; see [`Client::commit`].
     pub fn commit(&mut self, txn: &Txn) -> Result<TxnResult, ClientError> {
-        self.write_checked(Opcode::Txn, &mut encode(txn)?).map_err(explain)
+        self.send(Write::txn(txn)?)
     }
-}
-
-fn encode(txn: &Txn) -> Result<WriteBatch, ClientError> {
-    txn.check_user(MAX_BATCH_OPS)?;
-    Ok(WriteBatch::txn(txn)?)
-}
-
-fn explain(error: ClientError) -> ClientError {
-    error.if_unsupported("transactions")
 }
 
 impl TxnBuilder<&mut Client> {
@@ -114,8 +84,13 @@ impl TxnBuilder<&mut Session<'_>> {
 }
 
 impl<C> TxnBuilder<C> {
-    fn new(by: C) -> Self {
+    pub(crate) fn new(by: C) -> Self {
         Self { by, txn: Txn::default(), in_else: false }
+    }
+
+    #[cfg(feature = "tokio")]
+    pub(crate) fn into_parts(self) -> (C, Txn) {
+        (self.by, self.txn)
     }
 
     /// Requires that `key` has this value.

@@ -1,4 +1,6 @@
-//! L5: the daemon: sockets, settings, signals, and the loops that each drive a
+//! BeachDB's server. To run a node inside a program or a test, start with [`Server`].
+//!
+//! This crate is layer L5: sockets, settings, signals, and the loops that each drive a
 //! [`node`](beachdb_node).
 //!
 //! | Module | Content |

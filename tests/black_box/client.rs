@@ -1,5 +1,6 @@
 //! The guarantees, as a program sees them through the client library.
 
+mod aio;
 mod forwarding;
 mod identity;
 mod requests;

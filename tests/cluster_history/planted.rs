@@ -212,7 +212,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         }
         _ if beach_sim::regions::BUGS.contains(&bug) => "these rounds do not split",
         _ if beach_sim::lifecycle::BUGS.contains(&bug) => {
-            "these rounds have no operator and no crowd of misbehaving clients"
+            "these rounds have no operator, no crowd of misbehaving clients, and no program with the library"
         }
         Bug::HeaderHasLastRevision | Bug::LockSkipsQueue => {
             "the clients of these rounds do not use etcd's API"

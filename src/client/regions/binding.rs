@@ -1,6 +1,7 @@
 //! [`Binding`]: keeps the connections of a router's client within one region.
 
-use crate::connection::{Broken, Connection};
+use crate::core::Wire;
+use crate::core::connection::{Broken, Connection};
 use beachdb_base::region::RegionMap;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_proto::{ErrorCode, HelloReply, RegionsReply, Request, Response};
@@ -43,17 +44,15 @@ impl Binding {
     }
 
     /// After a split, sends REGIONS, so that the connection gets `MOVED`.
-    pub fn fetch_map(
+    pub async fn fetch_map(
         &mut self,
-        connection: &mut Connection,
+        connection: &mut Connection<impl Wire>,
         deadline: Nanos,
     ) -> Result<(), Broken> {
-        if connection.hello.region().is_none() {
+        if connection.hello().region().is_none() {
             return Ok(());
         }
-        connection.ask(&Request::Regions, deadline)?;
-        let (_, response) = connection.receive(deadline)?;
-        match response {
+        match connection.ask(&Request::Regions, deadline).await? {
             Response::Regions(json) => {
                 self.news = RegionsReply::from_json(&json).map(|reply| reply.map)
             }

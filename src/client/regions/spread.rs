@@ -2,8 +2,10 @@
 //! bulk writes.
 
 use super::{Regions, cross_region, no_region};
-use crate::scan::{Page, read_page};
-use crate::{ClientError, Lineage, Written};
+use crate::core::lineage::Lineage;
+use crate::core::scan::Page;
+use crate::scan::read_page;
+use crate::{ClientError, Written};
 use beachdb_base::batch::{BatchError, BatchRef, Op, WriteBatch};
 use beachdb_base::region::{KeyRange, Region, RegionMap};
 use beachdb_base::{RegionId, SequenceNumber};

@@ -5,6 +5,7 @@ use super::super::tests::{Peer, busy_for_long, client_of, error, put_batch, serv
 use super::*;
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_env::sim::SimRandom;
+use beachdb_proto::{Registered, Request, Response};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// What became of a request.

@@ -160,7 +160,7 @@ fn address_that_a_sibling_has_learned_keeps_the_cluster() {
     let [given, learned] = [Node(OURS); 2].map(Host::new);
     let mut client = client(&given.endpoint);
     let mut sibling = client.sibling();
-    sibling.route.redirected(Some(&learned.endpoint));
+    sibling.core.route.redirected(Some(&learned.endpoint));
     assert_eq!(cluster_of(&mut sibling), Ok(OURS));
 
     given.run(Node(FOREIGN));
@@ -173,7 +173,7 @@ fn address_that_a_sibling_has_learned_keeps_the_cluster() {
 fn copy_at_the_leaders_address_is_not_followed_while_a_tunnel_is_down() {
     let [tunnel, copy] = [Node(OURS), Node(restored(1))].map(Host::new);
     let mut client = client(&tunnel.endpoint);
-    client.route.add(&copy.endpoint);
+    client.core.route.add(&copy.endpoint);
     tunnel.run(Nothing);
     assert_stays(&mut client);
 

@@ -5,6 +5,7 @@ use super::*;
 use beachdb_base::txn::{Entry, OpResult};
 use beachdb_proto::text::txn::to_text;
 use beachdb_proto::{Effect, ErrorCode, RequestError, response::Registered};
+use beachdb_proto::{Request, Response};
 use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 

@@ -199,6 +199,9 @@ impl Clients for Vec<Box<dyn Clients>> {
     fn woken(&mut self, token: usize, port: &mut ClientPort) {
         self.iter_mut().for_each(|clients| clients.woken(token, port));
     }
+    fn direct_to(&mut self, slots: &[usize]) {
+        self.iter_mut().for_each(|clients| clients.direct_to(slots));
+    }
     fn overwrite(&mut self, bytes: u64) {
         self.iter_mut().for_each(|clients| clients.overwrite(bytes));
     }

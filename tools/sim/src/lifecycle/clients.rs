@@ -108,8 +108,10 @@ impl Clients for LastingClients {
     }
 
     fn woken(&mut self, token: usize, _port: &mut ClientPort) {
-        let verdict = self.clients[token].poll();
-        self.clients[token].witness.borrow_mut().record(verdict);
+        if let Some(client) = self.clients.get_mut(token) {
+            let verdict = client.poll();
+            client.witness.borrow_mut().record(verdict);
+        }
     }
 }
 

@@ -136,6 +136,16 @@ impl Clusters {
         &self.clusters[&uid]
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = (ClusterUid, &Cluster)> {
+        self.clusters.iter().map(|(uid, cluster)| (*uid, cluster))
+    }
+
+    /// The founded cluster from which this one descends.
+    pub fn family(&self, uid: ClusterUid) -> ClusterUid {
+        let source = self.clusters.get(&uid).and_then(Cluster::source);
+        source.map_or(uid, |(parent, _)| self.family(parent))
+    }
+
     pub fn contains(&self, uid: ClusterUid) -> bool {
         self.clusters.contains_key(&uid)
     }

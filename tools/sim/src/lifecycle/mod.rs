@@ -10,6 +10,7 @@
 //! | `members`, `mistakes`, `backups`, `restores`, `seeds` | The steps of the tasks |
 //! | `disks`, `crowds`, `strangers` | The steps of the tasks in which something goes wrong |
 //! | `clients`, `memory`, `calls` | Clients that keep their sessions, leases, and revisions |
+//! | `programs` | Programs that use the real client library, and its rules |
 //! | `promises` | What a cluster inherits from its source, and the rules for its replies |
 //! | `clusters` | The descent of clusters, and the rules for numbers that must never repeat |
 //! | `states`, `peer_calls` | The rules for the states of a node, and what has reached it |
@@ -30,6 +31,7 @@ mod members;
 mod memory;
 mod mistakes;
 mod peer_calls;
+mod programs;
 mod promises;
 mod restores;
 mod rules;
@@ -45,7 +47,7 @@ pub(crate) use rules::LifecycleRules;
 pub(crate) use tasks::add_tasks;
 pub use tasks::{Crowd, Encounter, Remedy, Restore, Task, Tools};
 
-use super::hooks::{Verdict, Violation};
+use super::hooks::{Clients, Verdict, Violation};
 use super::run::RunReport;
 use super::shape::{RunOptions, Shape};
 use super::world::World;
@@ -54,7 +56,7 @@ use beachdb_base::planted::Bug;
 use site::Site;
 
 /// The planted bugs that only these runs can show.
-pub const BUGS: [Bug; 23] = [
+pub const BUGS: [Bug; 30] = [
     Bug::OneNoticeRemoves,
     Bug::JoinsAnyCluster,
     Bug::BelievesForeignClaims,
@@ -79,6 +81,14 @@ pub const BUGS: [Bug; 23] = [
     Bug::FoundsWithoutListening,
     Bug::ForgetsListedAddresses,
     Bug::KeepsDerivedNumber,
+    // These are in the crate `client`.
+    Bug::ClientTrustsAnyCluster,
+    Bug::HandlesIgnoreCluster,
+    Bug::ClientTriesOneAddress,
+    Bug::ClientNeverForwards,
+    Bug::ClientLeavesSlowReply,
+    Bug::ClientAddsTimeouts,
+    Bug::WatchStartsLate,
 ];
 
 fn broken(rule: &str, what: String) -> Verdict {
@@ -93,9 +103,14 @@ pub(crate) const fn adjust(shape: &mut Shape) {
 
 /// Runs the tasks of a world.
 pub(crate) fn operate(mut world: World, options: &RunOptions) -> RunReport {
-    world.clients = Box::new(clients::LastingClients::new(&world.witness, world.random.fork()));
+    let lasting = clients::LastingClients::new(&world.witness, world.random.fork());
+    let executor = programs::start(&mut world);
+    let clients: Vec<Box<dyn Clients>> = vec![Box::new(lasting), Box::new(executor.clone())];
+    world.clients = Box::new(clients);
     let mut site = Site::new(world);
-    let verdict = run_tasks(&mut site);
+    let verdict = run_tasks(&mut site, &executor);
+    let verdict = verdict.and_then(|()| programs::check_writes(&mut site.rules()));
+    executor.shut_down();
 
     let marks = &mut site.world.marks;
     for name in [
@@ -106,6 +121,7 @@ pub(crate) fn operate(mut world: World, options: &RunOptions) -> RunReport {
         &disks::MARKS,
         &crowds::MARKS,
         &strangers::MARKS,
+        &programs::MARKS,
     ]
     .concat()
     {
@@ -115,7 +131,7 @@ pub(crate) fn operate(mut world: World, options: &RunOptions) -> RunReport {
     site.world.report(options, verdict.err())
 }
 
-fn run_tasks(site: &mut Site) -> Verdict {
+fn run_tasks(site: &mut Site, executor: &programs::Executor) -> Verdict {
     while let Some(task) = site.next_task()? {
         site.world.note(format_args!("=== {task:?}, with the slots {:?}", site.members));
         // A reduced plan may have lost its founding.
@@ -152,5 +168,6 @@ fn run_tasks(site: &mut Site) -> Verdict {
         return Ok(());
     }
     site.await_write()?;
+    programs::write_through_tunnel(site, executor)?;
     site.settle()
 }

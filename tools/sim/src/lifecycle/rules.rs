@@ -6,6 +6,7 @@ use super::calls::Call;
 use super::changes::{ChangeRules, reported_index};
 use super::clusters::Clusters;
 use super::peer_calls::{Obligation, PeerCalls};
+use super::programs::ProgramRules;
 use super::promises::{Reply, Source};
 use super::states::StateRules;
 use crate::api::describe_response;
@@ -14,6 +15,7 @@ use crate::sockets::Tap;
 use crate::world::{Deployment, Flags};
 use beachdb_base::{ClusterUid, LogIndex, Nanos, NodeId, ReplicaId};
 use beachdb_node::{Action, NodeState};
+use beachdb_proto::internal::{Command, Operation};
 use beachdb_proto::{ErrorCode, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,6 +62,7 @@ struct Replica {
 #[derive(Default)]
 pub struct LifecycleRules {
     pub clusters: Clusters,
+    pub programs: ProgramRules,
     changes: ChangeRules,
     replicas: BTreeMap<ReplicaId, Replica>,
     peer_calls: PeerCalls,
@@ -134,6 +137,12 @@ impl LifecycleRules {
         Ok(self.clusters.get(cluster).is_related())
     }
 
+    /// A node is about to take a command.
+    pub fn check_command(&mut self, node: &SimNode, command: &Command<'_>) -> Verdict {
+        let Operation::Watch(watch) = &command.operation else { return Ok(()) };
+        self.programs.check_watch(self.clusters.family(node.cluster()), watch.start, watch.from)
+    }
+
     /// The next new cluster on this slot continues `source`, and waits for this many voters.
     pub fn expect_restore(&mut self, slot: usize, source: Source, voters: usize) {
         self.restores.insert(slot, (source, voters));
@@ -190,6 +199,7 @@ impl LifecycleRules {
             marks.add(name, 0);
         }
         marks.merge(&self.marks);
+        marks.merge(&self.programs.marks);
     }
 
     /// How many writes in sessions a cluster has acknowledged.
@@ -205,6 +215,7 @@ impl LifecycleRules {
 
     pub fn check_step(&mut self, step: &Step<'_>) -> Verdict {
         let (now, node) = (step.fastest, step.node);
+        self.programs.runs(step.slot, self.clusters.family(node.cluster()));
         if matches!(step.kind, StepKind::Tick | StepKind::Job(_)) {
             self.check_equality(step.slot, node)?;
         }

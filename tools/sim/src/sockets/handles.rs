@@ -1,6 +1,6 @@
 //! [`Host`]: the network as the program on one host sees it.
 
-use super::{Poller, SharedTcp, host_named, ip_of};
+use super::{Poller, SharedTcp, ip_of, lookup};
 use beachdb_env::net::{
     Event, Keepalive, Listener, Network, Operation, Place, Resolver, Stream, TcpCounters, Waker,
 };
@@ -69,12 +69,7 @@ impl Network for Host {
 
     /// A lookup takes as long as the world delays its job.
     fn resolver(&self) -> Resolver {
-        Arc::new(|address| {
-            let (name, port) = address.rsplit_once(':').ok_or(ErrorKind::InvalidInput)?;
-            let (host, port) =
-                host_named(name).zip(port.parse().ok()).ok_or(ErrorKind::NotFound)?;
-            Ok(vec![SocketAddr::new(ip_of(host), port)])
-        })
+        Arc::new(|address| Ok(vec![lookup(address)?]))
     }
 
     fn has_batches(&self) -> bool {

@@ -28,7 +28,8 @@ mod tests;
 pub use handles::Host;
 pub use tcp::{Poller, Settings, SharedTcp, Tap, Tcp};
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// The address of a host. No real network uses this range (RFC 5737).
 pub const fn ip_of(host: usize) -> IpAddr {
@@ -45,6 +46,13 @@ pub fn host_at(ip: IpAddr) -> Option<usize> {
     let IpAddr::V4(ip) = ip else { return None };
     let [192, 0, 2, number] = ip.octets() else { return None };
     usize::from(number).checked_sub(1)
+}
+
+/// The address for `NAME:PORT`.
+pub fn lookup(address: &str) -> io::Result<SocketAddr> {
+    let (name, port) = address.rsplit_once(':').ok_or(ErrorKind::InvalidInput)?;
+    let (host, port) = host_named(name).zip(port.parse().ok()).ok_or(ErrorKind::NotFound)?;
+    Ok(SocketAddr::new(ip_of(host), port))
 }
 
 fn host_named(name: &str) -> Option<usize> {

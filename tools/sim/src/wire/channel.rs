@@ -20,6 +20,11 @@ impl Dialer {
         Self { host, tls: uses_tls.then(|| Certificates::get().client()) }
     }
 
+    /// The host of all clients.
+    pub fn host(&self) -> Host {
+        self.host.clone()
+    }
+
     /// Connects to a client port or a peer port.
     pub fn dial(&self, to: SocketAddr) -> Channel {
         self.open(to, self.tls.clone(), None)

@@ -97,6 +97,8 @@ impl Witness {
         let opcode = command.operation.opcode();
         self.note(format_args!("{id} <- request {}.{} {opcode:?}", origin.conn, command.id));
         self.rules.received(self.now, id, node, origin, command);
+        let verdict = self.rules.lifecycle.check_command(node, command);
+        self.record(verdict);
     }
 
     /// The step has added the outputs from `first` on. Its observations are removed from them,

@@ -12,10 +12,12 @@
 //!
 //! A waiting contender watches only its predecessor, so a release wakes only one of them.
 
-use crate::{Client, ClientError, Lineage};
+use super::lineage::Lineage;
+use super::{Caller, Driver};
+use crate::ClientError;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::change::{Change, ChangeKind};
-use beachdb_base::txn::{Entry, OpResult, TxnOp};
+use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_proto::{Opcode, Response};
 use bytes::Bytes;
@@ -44,15 +46,12 @@ pub(crate) fn key(prefix: &[u8], lease: LeaseId) -> Vec<u8> {
 
 impl Queue {
     /// Reads all contenders at one moment. The read is linearizable.
-    pub fn read(client: &mut Client, prefix: &[u8], keys_only: bool) -> Result<Self, ClientError> {
-        client.as_one_call(Duration::ZERO, |client| Self::read_pages(client, prefix, keys_only))
-    }
-
-    fn read_pages(
-        client: &mut Client,
+    pub async fn read(
+        caller: &mut Caller<impl Driver>,
         prefix: &[u8],
         keys_only: bool,
     ) -> Result<Self, ClientError> {
+        let mut caller = caller.as_one_call(Duration::ZERO);
         let mut lineage = Lineage::default();
         let mut queue =
             Self { prefix: prefix.to_vec(), seq: SequenceNumber::ZERO, by_key: BTreeMap::new() };
@@ -64,9 +63,10 @@ impl Queue {
             let end = Some(prefix_end(prefix).unwrap_or_default());
             let snapshot = queue.seq;
             let read = TxnOp::Read { start, end, limit: 0, keys_only, count: false, snapshot };
-            let result = client.within(&mut lineage, |client| client.txn().op(read).commit())?;
+            let txn = Txn { then_ops: vec![read], ..Txn::default() };
+            let result = caller.within(&mut lineage).commit(&txn).await?;
             let [OpResult::Read { entries, more, .. }] = &result.ops[..] else {
-                return Err(client.unexpected(Opcode::Txn, &Response::Txn(result)));
+                return Err(caller.unexpected(Opcode::Txn, &Response::Txn(result)));
             };
             if snapshot == SequenceNumber::ZERO {
                 queue.seq = result.seq;

@@ -29,8 +29,8 @@ const MAX_LEARNED: usize = 8;
 const MAX_DIALED: usize = 64;
 
 /// A client's endpoints, and the one that it asks next.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Route {
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Route {
     endpoints: Vec<String>,
     /// How many of them the caller gave.
     given: usize,
@@ -76,6 +76,12 @@ impl Route {
         let mut route = Self { named_by: None, hops: 0, at_once: false, ..self.clone() };
         route.asking(endpoint);
         route
+    }
+
+    /// Takes the decisions of another caller. The redirects of each call are counted separately.
+    #[cfg(feature = "tokio")]
+    pub fn follow(&mut self, other: &Self) {
+        *self = Self { hops: self.hops, at_once: self.at_once, ..other.clone() };
     }
 
     /// All endpoints, in the order in which a new connection tries them.

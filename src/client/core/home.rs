@@ -1,7 +1,8 @@
 //! [`Home`]: the cluster that a client, its siblings, and their lease keepers all use.
 
-use crate::lease::Keeper;
-use crate::lineage::{Lineage, Relation, replaced};
+use super::keeper::Tenures;
+use super::lineage::{Lineage, Relation, replaced};
+use super::{Caller, Driver};
 use crate::{Client, ClientError, Effect, ErrorCode, ErrorReply, locked};
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{ClusterUid, RegionId};
@@ -18,7 +19,7 @@ struct State {
     lineage: Lineage,
     /// The most recent endpoint is last.
     endpoints: BTreeMap<RegionId, Vec<String>>,
-    keepers: Vec<Weak<Keeper>>,
+    keepers: Vec<Weak<Tenures>>,
     is_pinned: bool,
     /// The cluster has served a request, named its leader, or answered at two endpoints.
     is_confirmed: bool,
@@ -32,13 +33,17 @@ impl Home {
 
     /// Refuses an independent client that is connected to a different cluster.
     pub fn check(&self, client: &Client) -> Result<(), ClientError> {
-        let Some((region, found)) = client.cluster() else { return Ok(()) };
+        let Some((region, found)) = client.core.cluster() else { return Ok(()) };
         let own = self.uid(region);
         if own.is_none() || own == found.uid {
             return Ok(());
         }
         let message = format!("this is cluster {}, but the client uses cluster {own}", found.uid);
-        Err(client.refused(ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message)))
+        Err(client.core.refused(ErrorReply::new(
+            ErrorCode::WrongCluster,
+            Effect::NotApplied,
+            message,
+        )))
     }
 
     /// Whether the choice of the cluster is final.
@@ -56,7 +61,7 @@ impl Home {
     }
 
     /// Lets the leases of this keeper end as soon as a client moves to an unrelated cluster.
-    pub(crate) fn add_keeper(&self, keeper: Weak<Keeper>) {
+    pub(crate) fn add_keeper(&self, keeper: Weak<Tenures>) {
         let keepers = &mut locked(&self.0).keepers;
         keepers.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&keeper));
         keepers.push(keeper);
@@ -123,10 +128,19 @@ impl Home {
     }
 }
 
-impl Client {
+impl<D: Driver> Caller<D> {
+    /// Whether a sibling has chosen another cluster than that of the connection, before this caller
+    /// has been served.
+    pub fn is_astray(&self) -> bool {
+        !self.has_confirmed_home
+            && self.cluster().is_some_and(|(region, found)| {
+                locked(&self.home.0).lineage.relation(region, found.uid) != Relation::Same
+            })
+    }
+
     /// Lets the first replies decide whether the client keeps the first cluster that has answered.
     /// That node may be the remnant of an abandoned cluster, which will never serve again.
-    pub(crate) fn judge_first_cluster(&mut self, refusal: Option<&ErrorReply>) {
+    pub fn judge_first_cluster(&mut self, refusal: Option<&ErrorReply>) {
         if self.has_confirmed_home {
             return;
         }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const MILLION: u128 = 1_000_000;
 
-/// What the holder of a [`Lease`](super::Lease) knows about it.
+/// What the holder of a [`Lease`](crate::Lease) knows about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseState {
     /// The lease cannot have expired.
@@ -31,7 +31,7 @@ pub enum LeaseState {
 
 /// The times at which a lease must be renewed, and from which it is in doubt.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Tenure {
+pub(crate) struct Tenure {
     ttl_ns: u64,
     /// When the last acknowledged grant or renewal was sent.
     sent: Nanos,

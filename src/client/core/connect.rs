@@ -1,20 +1,21 @@
 //! Finds a node of the client's own cluster.
 //!
 //! A *round* tries each address of each endpoint once, and ends at the first node of the client's
-//! [`Home`](crate::home::Home). A client moves to a different cluster only after a complete round,
+//! [`Home`](super::home::Home). A client moves to a different cluster only after a complete round,
 //! by the rules of [`Round::successor`].
 
 mod round;
 
-use crate::connection::{Broken, Connection, left, with_grace};
-use crate::lineage::{Relation, replaced};
-use crate::names::resolve;
+use super::call::Attempt;
+use super::connection::{Broken, Connection};
+use super::deadline::with_grace;
+use super::lineage::{Relation, replaced};
+use super::{Addresses, Caller, Driver, Health, Wire};
+use crate::Effect;
 use crate::regions::Binding;
-use crate::{Attempt, Client, Effect};
-use beachdb_base::{Nanos, RegionId};
-use beachdb_env::Clock;
+use beachdb_base::address::Address;
+use beachdb_base::{Nanos, RegionId, planted};
 use beachdb_proto::Request;
-use beachdb_proto::internal::ClusterIdentity;
 use round::Round;
 use std::net::SocketAddr;
 
@@ -43,20 +44,21 @@ impl Subject {
     }
 }
 
-impl Client {
-    /// The region and the cluster of the current connection, if its node has revealed them.
-    pub(crate) fn cluster(&self) -> Option<(RegionId, &ClusterIdentity)> {
-        self.connection.as_ref()?.cluster()
+impl<D: Driver> Caller<D> {
+    /// Drops a connection that has failed since its last use. Before a request about the cluster,
+    /// it also drops a connection to a blank node, which may have joined any cluster since.
+    pub fn drop_stale_connection(&mut self, subject: Subject) {
+        let Some(connection) = &self.connection else { return };
+        let is_unfit = (connection.is_blank() && subject == Subject::Cluster) || self.is_astray();
+        match connection.wire.health() {
+            Health::Overdue => self.leave_node(),
+            Health::Open if !is_unfit => {}
+            Health::Open | Health::Closed => self.connection = None,
+        }
     }
 
-    /// Drops an idle connection that the server has closed. Before a request about the cluster, it
-    /// also drops a connection to a blank node, which may have joined any cluster since.
-    pub(crate) fn drop_stale_connection(&mut self, subject: Subject) {
-        self.connection.take_if(|it| it.is_stale() || it.is_blank() && subject == Subject::Cluster);
-    }
-
-    /// Runs one round, unless the client has a connection.
-    pub(crate) fn ensure_connected(
+    /// Gets a connection, unless the caller has one.
+    pub async fn ensure_connected(
         &mut self,
         subject: Subject,
         deadline: Nanos,
@@ -64,14 +66,21 @@ impl Client {
         if self.connection.is_some() {
             return Ok(());
         }
+        // The state of a round is large, and most calls need none.
+        Box::pin(D::connect(self, subject, deadline)).await
+    }
 
-        let begun = self.clock.now();
+    /// Runs one round.
+    pub async fn search(&mut self, subject: Subject, deadline: Nanos) -> Result<(), Attempt> {
+        let begun = self.now();
         let mut round = Round::new(self.route.round());
         while let Some((endpoint, untried)) = round.next_endpoint() {
             // Each endpoint gets a share of the time, so a silent one cannot use it all.
             let until = self.share(deadline, untried);
             self.route.asking(&endpoint);
-            if let Some(connection) = self.try_endpoint(&mut round, &endpoint, subject, until)? {
+            if let Some(connection) =
+                self.try_endpoint(&mut round, &endpoint, subject, until).await?
+            {
                 self.unreachable_since = None;
                 self.connection = Some(connection);
                 return Ok(());
@@ -87,11 +96,16 @@ impl Client {
             }
         }
 
-        self.conclude(round, begun, deadline)
+        self.conclude(round, begun, deadline).await
     }
 
     /// Ends a round that did not find the client's cluster. Moves to a successor if there is one.
-    fn conclude(&mut self, mut round: Round, begun: Nanos, deadline: Nanos) -> Result<(), Attempt> {
+    async fn conclude(
+        &mut self,
+        mut round: Round<D::Wire>,
+        begun: Nanos,
+        deadline: Nanos,
+    ) -> Result<(), Attempt> {
         if let Some((endpoint, reply)) =
             round.final_refusal(self.route.given(), self.home.is_known())
         {
@@ -102,7 +116,7 @@ impl Client {
         // A short call may give a distant node too little time. So an unreachable address counts as
         // gone only after the client has tried for the whole connect timeout.
         let since = *self.unreachable_since.get_or_insert(begun);
-        let waited_ns = u128::from(self.clock.now().since(since));
+        let waited_ns = u128::from(self.now().since(since));
         let has_waited = waited_ns >= self.options.connect_timeout.as_nanos();
         let Some((endpoint, relation, mut connection)) =
             round.successor(self.route.given(), &self.home, has_waited)
@@ -119,7 +133,7 @@ impl Client {
 
         self.home.move_to(&endpoint, region, found);
         self.unreachable_since = None;
-        match self.complete(&mut connection, deadline) {
+        match self.complete(&mut connection, deadline).await {
             Ok(()) => self.connection = Some(connection),
             Err(Broken::Closed(reply, _)) => return Err(Attempt::Refused(reply)),
             Err(broken) => return Err(Attempt::NotSent(format!("{endpoint}: {broken}"))),
@@ -128,21 +142,21 @@ impl Client {
     }
 
     /// Tries each address of an endpoint. An error means that every node would refuse the client.
-    fn try_endpoint(
+    async fn try_endpoint(
         &mut self,
-        round: &mut Round,
+        round: &mut Round<D::Wire>,
         endpoint: &str,
         subject: Subject,
         deadline: Nanos,
-    ) -> Result<Option<Connection>, Attempt> {
-        // A resolver whose first server is dead takes 5 s, which is all that a call has by default.
-        let mut addresses = match resolve(endpoint, left(&self.clock, with_grace(deadline))) {
+    ) -> Result<Option<Connection<D::Wire>>, Attempt> {
+        let mut addresses = match self.resolve(endpoint, deadline).await {
             Ok(addresses) => addresses,
             Err(cause) => {
                 round.failed(Broken::Unreachable(format!("cannot resolve the address: {cause}")));
                 return Ok(None);
             }
         };
+        addresses.truncate(if planted!(ClientTriesOneAddress) { 1 } else { addresses.len() });
         self.route.resolved(&mut addresses);
         round.resolved(&addresses);
 
@@ -153,11 +167,12 @@ impl Client {
             }
             let until = self.share(deadline, addresses.len() - tried);
             self.route.dialing(*address);
-            let Some(mut connection) = self.try_address(round, endpoint, *address, subject, until)
+            let Some(mut connection) =
+                self.try_address(round, endpoint, *address, subject, until).await
             else {
                 continue;
             };
-            match self.complete(&mut connection, until) {
+            match self.complete(&mut connection, until).await {
                 Ok(()) => return Ok(Some(connection)),
                 Err(Broken::Closed(reply, _)) if !reply.code.retryable() => {
                     return Err(Attempt::Refused(reply));
@@ -173,27 +188,47 @@ impl Client {
         Ok(None)
     }
 
+    async fn resolve(&self, endpoint: &str, deadline: Nanos) -> Addresses {
+        if let Ok(address) = endpoint.parse() {
+            return Ok(vec![address]);
+        }
+        Address::parse(endpoint).map_err(|e| e.to_string())?;
+
+        // A resolver whose first server is dead takes 5 s, which is all that a call has by default.
+        let limit = with_grace(deadline);
+        let time = self.left(limit);
+        match self.driver.until(limit, self.driver.resolve(endpoint, time)).await {
+            Some(answer) => answer,
+            None => Err(format!("the resolver did not answer within {} ms", time.as_millis())),
+        }
+    }
+
     /// Returns a connection if the client may use the node at this address.
-    fn try_address(
+    async fn try_address(
         &mut self,
-        round: &mut Round,
+        round: &mut Round<D::Wire>,
         endpoint: &str,
         address: SocketAddr,
         subject: Subject,
         deadline: Nanos,
-    ) -> Option<Connection> {
-        let redirect = self.options.follow_leader && self.route.unreachable_leader().is_none();
-        let connection =
-            Connection::open(endpoint, address, &self.options, redirect, &self.clock, deadline)
-                .and_then(|connection| self.check_node(connection, subject))
-                .map_err(|broken| round.failed(broken))
-                .ok()?;
+    ) -> Option<Connection<D::Wire>> {
+        let forwards = self.route.unreachable_leader().is_some() && !planted!(ClientNeverForwards);
+        let redirect = self.options.follow_leader && !forwards;
+        let opened = match self.driver.dial(endpoint, address, &self.options, deadline).await {
+            Ok(wire) => Connection::open(wire, &self.options, redirect, deadline).await,
+            Err(broken) => Err(broken),
+        };
+        let connection = opened
+            .and_then(|connection| self.check_node(connection, subject))
+            .map_err(|broken| round.failed(broken))
+            .ok()?;
         let Some((region, found)) = connection.cluster() else { return Some(connection) };
 
         match self.home.recognize(endpoint, region, found) {
             // This region would only redirect the client to the recovered one.
             Relation::Same if round.has_descendant_outside(region) => None,
             Relation::Same => Some(connection),
+            _ if planted!(ClientTrustsAnyCluster) => Some(connection),
             relation => {
                 round.found_other(address, relation, self.home.uid(region), connection);
                 None
@@ -204,11 +239,11 @@ impl Client {
     /// Refuses a node of the wrong region, and a node that may yet join any cluster.
     fn check_node(
         &mut self,
-        connection: Connection,
+        connection: Connection<D::Wire>,
         subject: Subject,
-    ) -> Result<Connection, Broken> {
+    ) -> Result<Connection<D::Wire>, Broken> {
         if let Some(binding) = &mut self.binding {
-            binding.check(&connection.hello)?;
+            binding.check(connection.hello())?;
         }
         if connection.is_blank() && subject == Subject::Cluster && self.home.is_known() {
             return Err(Broken::Io("this node does not belong to a cluster yet".into()));
@@ -217,10 +252,14 @@ impl Client {
     }
 
     /// Logs in, and fetches the map for a router.
-    fn complete(&mut self, connection: &mut Connection, deadline: Nanos) -> Result<(), Broken> {
-        connection.log_in(&self.options, deadline)?;
+    async fn complete(
+        &mut self,
+        connection: &mut Connection<D::Wire>,
+        deadline: Nanos,
+    ) -> Result<(), Broken> {
+        connection.log_in(&self.options, deadline).await?;
         match &mut self.binding {
-            Some(binding) => binding.fetch_map(connection, deadline),
+            Some(binding) => binding.fetch_map(connection, deadline).await,
             None => Ok(()),
         }
     }

@@ -3,16 +3,20 @@
 //! Session ids and sequence numbers have a meaning only in the cluster that issued them. A restored
 //! or recovered cluster refuses those that it has lost, but an unrelated cluster may have issued
 //! the same numbers. So each session, watch, scan, lease, and lock has a lineage, and makes its
-//! requests through [`Client::within`].
+//! requests through [`Caller::within`].
 //!
 //! Each region has a uid of its own. The client learns it from the first node that answers there.
 
-use crate::{Client, ClientError, Subject, effect_if_unsent};
-use beachdb_base::{ClusterUid, RegionId, SequenceNumber};
+use super::call::effect_if_unsent;
+use super::connect::Subject;
+use super::{Caller, Driver};
+use crate::ClientError;
+use beachdb_base::{ClusterUid, RegionId, SequenceNumber, planted};
 use beachdb_proto::internal::{ClusterIdentity, DescentMark};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Request};
 use std::collections::BTreeMap;
 use std::mem;
+use std::ops::{Deref, DerefMut};
 
 /// The most marks that are kept for a region. An old backup has the mark of a former member.
 const MAX_MARKS: usize = 64;
@@ -51,6 +55,13 @@ impl Lineage {
         }
     }
 
+    /// Whether `other` is an unrelated cluster.
+    #[cfg(feature = "tokio")]
+    pub fn excludes(&self, other: &Self) -> bool {
+        let mut regions = other.regions.iter();
+        regions.any(|(region, found)| self.relation(*region, found.uid) == Relation::Unrelated)
+    }
+
     /// Makes `found` the current cluster. A descendant inherits the marks, so that a second restore
     /// of the same backup is recognized too.
     pub fn adopt(&mut self, region: RegionId, found: &ClusterIdentity) {
@@ -70,51 +81,75 @@ impl Lineage {
     }
 }
 
-impl Client {
-    /// Makes calls that fail with `WRONG_CLUSTER` outside `lineage`. If `lineage` is empty, it is
-    /// set to the cluster in which the calls succeed.
-    pub(crate) fn within<T>(
-        &mut self,
-        lineage: &mut Lineage,
-        calls: impl FnOnce(&mut Self) -> Result<T, ClientError>,
-    ) -> Result<T, ClientError> {
+impl<D: Driver> Caller<D> {
+    /// Makes all requests through the result fail with `WRONG_CLUSTER` outside `lineage`. If
+    /// `lineage` is empty, it becomes the cluster in which they succeed.
+    pub fn within<'c>(&'c mut self, lineage: &'c mut Lineage) -> Within<'c, D> {
         // One handle may use another, as a lock uses a watch.
-        if lineage.is_empty() {
-            lineage.clone_from(&self.required);
-        }
+        self.required.push(mem::take(lineage));
+        Within { successes_before: self.successes, caller: self, lineage }
+    }
 
-        let outer = mem::replace(&mut self.required, mem::take(lineage));
-        let result = calls(self);
-        *lineage = mem::replace(&mut self.required, outer);
-
-        if result.is_ok() && lineage.is_empty() {
-            lineage.clone_from(&self.last_used);
-        }
-        result
+    /// Like [`Self::within`], for the rest of this caller's life.
+    #[cfg(feature = "tokio")]
+    pub fn stay_in(&mut self, lineage: Option<Lineage>) {
+        self.required.extend(lineage);
     }
 
     /// Refuses to send a request on the current connection if it belongs to a different cluster.
-    pub(crate) fn check_lineage(&mut self, request: &Request<'_>) -> Result<(), ClientError> {
+    pub fn check_lineage(&mut self, request: &Request<'_>) -> Result<(), ClientError> {
         let connection = self.connection.as_ref().expect("the caller has connected");
         let Some((region, found)) = connection.cluster() else { return Ok(()) };
 
         // A sequence number without a handle probably comes from the last reply. This is a guess,
         // so the client refuses only the first request in a new cluster.
-        let is_guess = self.required.is_empty() && has_position(request);
-        let origin = if is_guess { &self.last_used } else { &self.required };
-        let relation = origin.relation(region, found.uid);
-        let expected = origin.uid(region);
+        let is_guess = self.required.iter().all(Lineage::is_empty) && has_position(request);
+        let origins = if is_guess { std::slice::from_ref(&self.last_used) } else { &self.required };
+        let is_unrelated = |it: &&Lineage| it.relation(region, found.uid) == Relation::Unrelated;
+        let expected = origins.iter().find(is_unrelated).map(|origin| origin.uid(region));
         if Subject::of(request) == Subject::Cluster {
             self.last_used.adopt(region, found);
         }
 
-        if relation == Relation::Unrelated {
+        if let Some(expected) = expected
+            && !planted!(HandlesIgnoreCluster)
+        {
             return Err(self.refused(replaced(expected, found.uid, effect_if_unsent(request))));
         }
-        if !self.required.is_empty() {
-            self.required.adopt(region, found);
+        for required in self.required.iter_mut().filter(|required| !required.is_empty()) {
+            required.adopt(region, found);
         }
         Ok(())
+    }
+}
+
+/// A caller that stays in one [`Lineage`].
+pub(crate) struct Within<'c, D: Driver> {
+    caller: &'c mut Caller<D>,
+    lineage: &'c mut Lineage,
+    successes_before: u64,
+}
+
+impl<D: Driver> Deref for Within<'_, D> {
+    type Target = Caller<D>;
+
+    fn deref(&self) -> &Caller<D> {
+        self.caller
+    }
+}
+
+impl<D: Driver> DerefMut for Within<'_, D> {
+    fn deref_mut(&mut self) -> &mut Caller<D> {
+        self.caller
+    }
+}
+
+impl<D: Driver> Drop for Within<'_, D> {
+    fn drop(&mut self) {
+        *self.lineage = self.caller.required.pop().unwrap_or_default();
+        if self.lineage.is_empty() && self.caller.successes > self.successes_before {
+            self.lineage.clone_from(&self.caller.last_used);
+        }
     }
 }
 

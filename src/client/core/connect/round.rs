@@ -1,20 +1,22 @@
 //! [`Round`]: the results of one attempt at each endpoint, and what a client concludes from them.
 
-use crate::connection::{Broken, Connection};
-use crate::lineage::Relation;
-use crate::{Attempt, Home};
+use crate::core::Wire;
+use crate::core::call::Attempt;
+use crate::core::connection::{Broken, Connection};
+use crate::core::home::Home;
+use crate::core::lineage::Relation;
 use beachdb_base::{ClusterUid, RegionId};
 use beachdb_proto::{ErrorCode, ErrorReply};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 /// The state of a search that has not found the client's cluster so far.
-#[derive(Debug, Default)]
-pub(super) struct Round {
+#[derive(Debug)]
+pub(super) struct Round<W> {
     untried: VecDeque<String>,
     /// The last one is in progress.
     tried: Vec<Tried>,
-    others: Vec<OtherCluster>,
+    others: Vec<OtherCluster<W>>,
     /// A node of the client's cluster has answered HELLO, and failed afterwards.
     has_seen_home: bool,
 }
@@ -28,18 +30,19 @@ struct Tried {
 
 /// A node of a different cluster.
 #[derive(Debug)]
-struct OtherCluster {
+struct OtherCluster<W> {
     endpoint: String,
     address: SocketAddr,
     region: RegionId,
     uid: ClusterUid,
     relation: Relation,
-    connection: Connection,
+    connection: Connection<W>,
 }
 
-impl Round {
+impl<W: Wire> Round<W> {
     pub fn new(endpoints: Vec<String>) -> Self {
-        let mut round = Self::default();
+        let (untried, tried, others) = (VecDeque::new(), Vec::new(), Vec::new());
+        let mut round = Self { untried, tried, others, has_seen_home: false };
         round.extend(endpoints);
         round
     }
@@ -83,7 +86,7 @@ impl Round {
         address: SocketAddr,
         relation: Relation,
         home: ClusterUid,
-        connection: Connection,
+        connection: Connection<W>,
     ) {
         let (region, found) = connection.cluster().expect("the caller has compared its identity");
         let uid = found.uid;
@@ -110,7 +113,7 @@ impl Round {
         given: &[String],
         home: &Home,
         has_waited: bool,
-    ) -> Option<(String, Relation, Connection)> {
+    ) -> Option<(String, Relation, Connection<W>)> {
         // A client never leaves a cluster that may still run.
         if self.may_have_missed_home(has_waited) {
             return None;
@@ -118,14 +121,14 @@ impl Round {
 
         // One node of a descendant is enough, because a restore begins with one node. But behind a
         // tunnel, the address in a redirect may lead to someone's copy of the cluster.
-        let is_descendant = |other: &OtherCluster| {
+        let is_descendant = |other: &OtherCluster<W>| {
             let is_known = given.contains(&other.endpoint)
                 || home.endpoints(other.region).contains(&other.endpoint);
             other.relation == Relation::Descendant && (is_known || other.region != RegionId::FIRST)
         };
         // An unrelated cluster must have replaced every endpoint, as a rebuilt one has.
         let is_everywhere =
-            |other: &OtherCluster| given.iter().all(|at| self.answers_as(at, other.uid));
+            |other: &OtherCluster<W>| given.iter().all(|at| self.answers_as(at, other.uid));
         let descendant = self.others.iter().position(is_descendant);
         let chosen = descendant.or_else(|| self.others.iter().position(is_everywhere))?;
         let other = self.others.swap_remove(chosen);

@@ -1,6 +1,6 @@
 //! A blocking socket, with or without TLS. Every call has a time limit.
 
-use super::connection::left;
+use super::left;
 use beachdb_base::Nanos;
 use beachdb_env::os::OsClock;
 use beachdb_env::os::platform::check_timeout;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A TCP connection to a node, with its TLS session if it has one.
 #[derive(Debug)]
-pub(super) struct Socket {
+pub(crate) struct Socket {
     stream: TcpStream,
     tls: Option<Box<Session>>,
 }

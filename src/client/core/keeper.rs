@@ -1,4 +1,4 @@
-//! [`Keeper`]: the thread that renews the leases of a process.
+//! [`Keeper`]: the thread or task that renews leases.
 //!
 //! ```text
 //!  wait until a lease is due ─▶ one LEASE_RENEW for ─┬─ reply ─▶ new tenures, wake the waiters ─┐
@@ -6,25 +6,25 @@
 //!     └─────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Clients with the same endpoints, cluster, and login share one keeper. A client with TLS has its
-//! own, because its certificate may name a user.
-//!
 //! Invariants:
 //! - The lock is never held during a request. So a handle reports its state in time, even if the
-//!   thread hangs in the network.
-//! - Each revocation has its own connection, so it delays no renewal and no other revocation.
+//!   renewal hangs in the network.
+//! - The renewals have their own connection, and no revocation waits for another.
 //! - All leases of a keeper come from one cluster. They end if an unrelated cluster replaces it.
-//! - The thread runs while there are handles.
+//! - The renewals run while there are handles.
 
+use super::call::{BACKOFF, LAST_BACKOFF};
+use super::deadline::after;
+use super::lineage::Lineage;
+use super::signal::{Listener, Signal};
 use super::tenure::{LeaseState, Tenure};
-use crate::{BACKOFF, Client, ClientError, LAST_BACKOFF, Lineage, Login, locked};
+use super::{Caller, Driver};
+use crate::{ClientError, locked};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{ClusterUid, LeaseId, Nanos};
-use beachdb_env::Clock;
-use beachdb_env::os::OsClock;
 use beachdb_proto::{ErrorCode, LeaseIds, LeaseReply, LeaseRequest, Request};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The time for a first try. It doubles after each timeout, because the cluster may only be slow.
@@ -35,27 +35,29 @@ const SHORTEST_TRY: Duration = Duration::from_millis(300);
 /// does not.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
-/// The endpoints in ascending order, the cluster, and the login.
-type Destination = (Vec<String>, String, Option<Login>);
-
-static KEEPERS: Mutex<Vec<(Destination, Weak<Keeper>)>> = Mutex::new(Vec::new());
-
 /// The number of a handle. Two handles may have the same lease.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Slot(u64);
 
-/// The state that the renewing thread shares with the handles of its leases.
+/// The state that the renewals share with the handles of their leases.
 #[derive(Debug)]
-pub(crate) struct Keeper {
+pub(crate) struct Keeper<D: Driver> {
+    driver: D,
     /// The cluster that has granted the leases.
     uid: ClusterUid,
+    tenures: Arc<Tenures>,
+    /// Wakes the renewals: a lease is due earlier than they expect, or none is left.
+    has_work: Signal,
+    /// The caller of the last revocation, which keeps its connection for the next one.
+    revoker: Mutex<Caller<D>>,
+}
+
+/// What is known about the leases of one keeper.
+#[derive(Debug, Default)]
+pub(crate) struct Tenures {
     kept: Mutex<Kept>,
-    /// Wakes the thread: a lease is due earlier than it expects, or none is left.
-    has_work: Condvar,
     /// Wakes the handles: tenures have changed.
-    has_news: Condvar,
-    /// The client of the last revocation, which keeps its connection for the next one.
-    revoker: Mutex<Client>,
+    has_news: Signal,
 }
 
 #[derive(Debug, Default)]
@@ -63,7 +65,7 @@ struct Kept {
     leases: BTreeMap<Slot, (LeaseId, Tenure)>,
     last_slot: Slot,
     is_running: bool,
-    /// When the thread wakes by itself.
+    /// When the renewals wake by themselves.
     next_due: Nanos,
     /// Why the last try failed; `None` after a reply.
     failure: Option<ClientError>,
@@ -81,156 +83,152 @@ struct Round {
     most_time: Duration,
 }
 
-impl Client {
+impl<D: Driver> Caller<D> {
     /// The keeper for a lease that the connected cluster has just granted or renewed.
-    pub(super) fn keeper(&mut self) -> Arc<Keeper> {
-        if let Some(keeper) = self.keeper.upgrade()
+    pub(super) fn keeper(&self) -> Arc<Keeper<D>> {
+        let mut known = locked(&self.keeper);
+        if let Some(keeper) = known.upgrade()
             && keeper.serves(self)
         {
             return keeper;
         }
-        let keeper = if self.options.tls.is_some() { Keeper::new(self) } else { Keeper::of(self) };
-        self.keeper = Arc::downgrade(&keeper);
-        self.home.add_keeper(self.keeper.clone());
+        let keeper = D::keeper_for(self);
+        *known = Arc::downgrade(&keeper);
+        self.home.add_keeper(Arc::downgrade(&keeper.tenures));
         keeper
     }
 }
 
-impl Keeper {
-    fn new(client: &Client) -> Arc<Self> {
+impl<D: Driver> Keeper<D> {
+    pub fn new(caller: &Caller<D>) -> Arc<Self> {
+        let kept = Mutex::new(Kept { lineage: caller.last_used.clone(), ..Kept::default() });
         Arc::new(Self {
-            uid: connected_uid(client),
-            kept: Mutex::new(Kept { lineage: client.last_used.clone(), ..Kept::default() }),
-            has_work: Condvar::new(),
-            has_news: Condvar::new(),
-            revoker: Mutex::new(client.sibling()),
+            driver: caller.driver.clone(),
+            uid: connected_uid(caller),
+            tenures: Arc::new(Tenures { kept, has_news: Signal::default() }),
+            has_work: Signal::default(),
+            revoker: Mutex::new(caller.sibling()),
         })
     }
 
-    fn serves(&self, client: &Client) -> bool {
-        self.uid == connected_uid(client) && locked(&self.kept).replacement.is_none()
+    /// Whether this keeper can take a lease of the cluster to which `caller` is connected.
+    pub fn serves(&self, caller: &Caller<D>) -> bool {
+        self.uid == connected_uid(caller) && self.kept().replacement.is_none()
     }
 
-    /// The keeper that `client` shares with others.
-    fn of(client: &Client) -> Arc<Self> {
-        let options = &client.options;
-        let mut wanted =
-            (options.endpoints.clone(), options.cluster.clone(), options.login.clone());
-        wanted.0.sort_unstable();
-        let mut keepers = locked(&KEEPERS);
-        keepers.retain(|(_, keeper)| keeper.strong_count() > 0);
-        let same = keepers.iter().filter(|(destination, _)| *destination == wanted);
-        if let Some(keeper) =
-            same.filter_map(|(_, keeper)| keeper.upgrade()).find(|it| it.serves(client))
-        {
-            return keeper;
-        }
-        let keeper = Self::new(client);
-        keepers.push((wanted, Arc::downgrade(&keeper)));
-        keeper
+    pub(super) const fn driver(&self) -> &D {
+        &self.driver
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        locked(&self.tenures.kept)
     }
 
     /// The cluster of all its leases.
-    pub(crate) fn lineage(&self) -> Lineage {
-        locked(&self.kept).lineage.clone()
+    pub(super) fn lineage(&self) -> Lineage {
+        self.tenures.lineage()
     }
 
-    /// Renews a lease from now on. A new thread connects like `client`.
+    /// Renews a lease from now on. If the renewals must start, they connect like `caller`.
     pub(super) fn add(
         self: &Arc<Self>,
-        client: &Client,
+        caller: &Caller<D>,
         id: LeaseId,
         tenure: Tenure,
     ) -> Result<Slot, ClientError> {
-        let mut kept = locked(&self.kept);
+        let mut kept = self.kept();
         if let Some(error) = &kept.replacement {
             return Err(error.clone());
         }
         if !kept.is_running {
-            let keeper = Arc::clone(self);
-            let client = client.sibling();
-            let thread = std::thread::Builder::new().name("beachdb-leases".into());
-            thread.spawn(move || keeper.run(client)).map_err(|e| ClientError::NotSent {
+            let mut renewer = caller.sibling();
+            renewer.driver = renewer.driver.alone();
+            self.driver.spawn(Arc::clone(self).run(renewer)).map_err(|e| ClientError::NotSent {
                 cause: format!("cannot start the thread that renews leases: {e}"),
             })?;
             kept.is_running = true;
         }
+
         let slot = Slot(kept.last_slot.0 + 1);
         kept.last_slot = slot;
         kept.leases.insert(slot, (id, tenure));
         if tenure.due() < kept.next_due {
-            self.has_work.notify_one();
+            self.has_work.notify();
         }
         Ok(slot)
     }
 
     /// Stops renewing a lease. Returns its tenure, unless it was removed before.
     pub(super) fn remove(&self, slot: Slot) -> Option<Tenure> {
-        let mut kept = locked(&self.kept);
+        let mut kept = self.kept();
         let (_, tenure) = kept.leases.remove(&slot)?;
         if kept.leases.is_empty() {
-            self.has_work.notify_one();
+            self.has_work.notify();
         }
         Some(tenure)
     }
 
     pub(super) fn tenure(&self, slot: Slot) -> Tenure {
-        locked(&self.kept).leases[&slot].1
+        self.kept().leases[&slot].1
     }
 
     pub(super) fn failure(&self) -> Option<ClientError> {
-        let kept = locked(&self.kept);
+        let kept = self.kept();
         kept.replacement.as_ref().or(kept.failure.as_ref()).cloned()
     }
 
     /// Waits at most `time` while a lease has the state `before`, and returns its state.
-    pub(super) fn wait_while(&self, slot: Slot, before: LeaseState, time: Duration) -> LeaseState {
-        let begun = now();
-        let mut kept = locked(&self.kept);
+    pub(super) async fn wait_while(
+        &self,
+        slot: Slot,
+        before: LeaseState,
+        time: Duration,
+    ) -> LeaseState {
+        let end = after(self.driver.now(), time);
         loop {
-            let tenure = kept.leases[&slot].1;
-            let now = now();
-            let mut left = time.saturating_sub(Duration::from_nanos(now.since(begun)));
+            let news = self.tenures.has_news.listen();
+            let (tenure, now) = (self.tenure(slot), self.driver.now());
             let state = tenure.state(now);
-            if state != before || left.is_zero() {
+            if state != before || now >= end {
                 return state;
             }
-            if state == LeaseState::Held {
-                left = left.min(tenure.left(now));
-            }
-            kept = wait(&self.has_news, kept, left);
+            let doubt = if state == LeaseState::Held { after(now, tenure.left(now)) } else { end };
+            self.wait(news, end.min(doubt)).await;
         }
     }
 
+    async fn wait(&self, event: Listener<'_>, end: Nanos) {
+        self.driver.until(end.min(after(self.driver.now(), LONGEST_WAIT)), event).await;
+    }
+
     /// Revokes a lease in at most `time`.
-    pub(super) fn revoke(&self, id: LeaseId, time: Duration) -> Result<(), ClientError> {
-        let mut client = {
+    pub(super) async fn revoke(&self, id: LeaseId, time: Duration) -> Result<(), ClientError> {
+        let mut caller = {
             let mut idle = locked(&self.revoker);
             let unconnected = idle.sibling();
             std::mem::replace(&mut *idle, unconnected)
         };
-        client.set_timeout(time);
-        let revoked = client.within(&mut self.lineage(), |client| client.revoke_lease(id));
-        *locked(&self.revoker) = client;
+        caller.timeout = time;
+        let revoked = caller.within(&mut self.lineage()).revoke_lease(id).await;
+        *locked(&self.revoker) = caller;
         revoked
     }
 
-    fn run(&self, mut client: Client) {
+    async fn run(self: Arc<Self>, mut caller: Caller<D>) {
         let mut backoff = BACKOFF;
         let mut patience = FIRST_TRY;
-        while let Some(round) = self.next_round() {
+        while let Some(round) = self.next_round().await {
             let time = patience.min(round.most_time).max(SHORTEST_TRY);
             let request = LeaseRequest::Renew(LeaseIds::new(&round.ids));
-            let sent = now();
-            let until = client.after(time);
-            let deadline = client.deadline().max(until);
+            let sent = caller.now();
+            let until = caller.after(time);
+            let deadline = caller.deadline().max(until);
             let mut lineage = self.lineage();
-            let renew =
-                |client: &mut Client| client.try_once(&Request::Lease(request), until, deadline);
-            let response = client.within(&mut lineage, renew);
-            locked(&self.kept).lineage = lineage;
+            let renew = Request::Lease(request);
+            let response = caller.within(&mut lineage).try_once(&renew, until, deadline).await;
+            self.kept().lineage = lineage;
 
-            match client.as_leases(&request, response) {
+            match caller.as_leases(&request, response) {
                 Ok(reply) => {
                     backoff.reset();
                     patience = FIRST_TRY;
@@ -240,57 +238,51 @@ impl Keeper {
                 // but leaves no connection.
                 Err(error)
                     if error.code() == Some(ErrorCode::WrongCluster)
-                        && client.connection.is_some() =>
+                        && caller.connection.is_some() =>
                 {
-                    self.end_all(error)
+                    self.tenures.end_all(error)
                 }
                 Err(error) => {
-                    if Duration::from_nanos(now().since(sent)) >= time / 2 {
-                        patience = (2 * patience).min(client.options.timeout.max(FIRST_TRY));
+                    if Duration::from_nanos(caller.now().since(sent)) >= time / 2 {
+                        patience = (2 * patience).min(caller.timeout.max(FIRST_TRY));
                     }
-                    client.move_on(&error);
+                    caller.move_on(&error);
                     // No other error ends the renewals: another node, or an operator, may remove
                     // its cause.
                     let asked = if error.safe_to_retry() { error.retry_after() } else { FIRST_TRY };
                     let asked = asked.min(round.most_time.max(LAST_BACKOFF));
-                    locked(&self.kept).failure = Some(error);
-                    let pause = client.next_pause(&mut backoff, asked);
-                    client.pause(pause);
+                    self.kept().failure = Some(error);
+                    let pause = caller.next_pause(&mut backoff, asked);
+                    caller.pause(pause).await;
                 }
             }
         }
     }
 
-    /// Waits until a lease is due. `None`: there are no leases, and the thread must end.
-    fn next_round(&self) -> Option<Round> {
-        let mut kept = locked(&self.kept);
+    /// Waits until a lease is due. `None`: there are no leases, and the renewals must end.
+    async fn next_round(&self) -> Option<Round> {
         loop {
-            let Some(due) = kept.leases.values().map(|(_, tenure)| tenure.due()).min() else {
-                kept.is_running = false;
-                kept.failure = None;
-                return None;
+            let work = self.has_work.listen();
+            let due = {
+                let mut kept = self.kept();
+                let Some(due) = kept.leases.values().map(|(_, tenure)| tenure.due()).min() else {
+                    kept.is_running = false;
+                    kept.failure = None;
+                    return None;
+                };
+                kept.next_due = due;
+                let now = self.driver.now();
+                if due <= now {
+                    return Some(kept.round(now));
+                }
+                due
             };
-            let now = now();
-            kept.next_due = due;
-            if due <= now {
-                return Some(kept.round(now));
-            }
-            kept = wait(&self.has_work, kept, Duration::from_nanos(due.since(now)));
+            self.wait(work, due).await;
         }
-    }
-
-    /// Ends the leases, because an unrelated cluster has replaced theirs.
-    pub(crate) fn end_all(&self, error: ClientError) {
-        let mut kept = locked(&self.kept);
-        kept.replacement = Some(error);
-        for (_, tenure) in kept.leases.values_mut() {
-            *tenure = Tenure::new(now(), 0);
-        }
-        self.has_news.notify_all();
     }
 
     fn renewed(&self, round: &Round, sent: Nanos, reply: &LeaseReply) {
-        let mut kept = locked(&self.kept);
+        let mut kept = self.kept();
         if kept.replacement.is_some() {
             return;
         }
@@ -301,7 +293,24 @@ impl Keeper {
                 *tenure = Tenure::new(sent, info.ttl_ms);
             }
         }
-        self.has_news.notify_all();
+        self.tenures.has_news.notify();
+    }
+}
+
+impl Tenures {
+    /// The cluster of all these leases.
+    pub fn lineage(&self) -> Lineage {
+        locked(&self.kept).lineage.clone()
+    }
+
+    /// Ends the leases, because an unrelated cluster has replaced theirs.
+    pub fn end_all(&self, error: ClientError) {
+        let mut kept = locked(&self.kept);
+        kept.replacement = Some(error);
+        for (_, tenure) in kept.leases.values_mut() {
+            *tenure = Tenure::new(Nanos::ZERO, 0);
+        }
+        self.has_news.notify();
     }
 }
 
@@ -322,18 +331,8 @@ impl Kept {
     }
 }
 
-fn connected_uid(client: &Client) -> ClusterUid {
-    client.cluster().map_or(ClusterUid::NONE, |(_, found)| found.uid)
-}
-
-/// The current time on the clock that all leases share.
-pub(super) fn now() -> Nanos {
-    static CLOCK: LazyLock<OsClock> = LazyLock::new(OsClock::new);
-    CLOCK.now()
-}
-
-fn wait<'a>(signal: &Condvar, kept: MutexGuard<'a, Kept>, time: Duration) -> MutexGuard<'a, Kept> {
-    signal.wait_timeout(kept, time.min(LONGEST_WAIT)).unwrap_or_else(PoisonError::into_inner).0
+fn connected_uid(caller: &Caller<impl Driver>) -> ClusterUid {
+    caller.cluster().map_or(ClusterUid::NONE, |(_, found)| found.uid)
 }
 
 #[cfg(test)]

@@ -1,0 +1,240 @@
+//! [`Client`]: the handle of the async client, with its reads and writes.
+
+use super::call::Call;
+use super::driver::Tasks;
+use super::line::Line;
+use super::runtime::{Runtime, Tokio};
+use super::session::SharedSession;
+use crate::core::Caller;
+use crate::core::deadline::after;
+use crate::core::keys::{Outcome, Write};
+use crate::core::lineage::Lineage;
+use crate::core::route::Route;
+use crate::{
+    ClientError, ClientOptions, Effect, Expect, Found, SequenceNumber, WriteBatch, Written, locked,
+};
+use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
+use beachdb_proto::{KeyList, MultiGetReply};
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// An async client of a cluster. A clone is cheap, and shares the connections and the session. The
+/// [module](super) has an example, and explains what happens if a future is dropped.
+#[derive(Clone)]
+pub struct Client {
+    shared: Arc<Shared>,
+    timeout: Duration,
+    has_session: bool,
+}
+
+struct Shared {
+    /// Each call gets a sibling of this caller, which never makes a request itself.
+    origin: Caller<Tasks>,
+    calls: Arc<Line>,
+    /// The lines for requests that wait for a change.
+    waits: Mutex<Vec<Arc<Line>>>,
+    session: SharedSession,
+}
+
+/// Creates a client that runs on `runtime` instead of tokio.
+pub fn client_on(
+    runtime: Arc<dyn Runtime>,
+    mut options: ClientOptions,
+) -> Result<Client, ClientError> {
+    let calls = Line::new(Route::new(options.prepare()?), Arc::default());
+    let timeout = options.timeout;
+    let origin =
+        Caller::new(Tasks { runtime, cleanups: Arc::default(), line: None }, options, Vec::new());
+    let (waits, session) = Default::default();
+    let shared = Arc::new(Shared { origin, calls, waits, session });
+    Ok(Client { shared, timeout, has_session: true })
+}
+
+/// # Creation and shutdown
+impl Client {
+    /// A client for one endpoint, such as `"127.0.0.1:7400"`, with the default options. See
+    /// [`Client::with_options`].
+    pub fn new(endpoint: impl fmt::Display) -> Result<Self, ClientError> {
+        Self::with_options(ClientOptions::new([endpoint.to_string()]))
+    }
+
+    /// A client with several endpoints, TLS, or a login. It connects at its first call, so the
+    /// server need not run yet.
+    ///
+    /// Call this inside a tokio runtime with I/O and time, such as that of `#[tokio::main]`. The
+    /// client runs its tasks there, and its calls fail after that runtime has shut down.
+    pub fn with_options(options: ClientOptions) -> Result<Self, ClientError> {
+        client_on(Arc::new(Tokio::current()?), options)
+    }
+
+    /// A clone whose calls use `timeout` instead of [`ClientOptions::timeout`]. An attempt to
+    /// connect always has the latter, because all clones share it.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// A clone that writes without the [session](super#exactly-once-writes). If the reply to such a
+    /// write is lost, the write is not sent again, and the error is [`ClientError::Unknown`].
+    #[must_use]
+    pub fn without_session(&self) -> Self {
+        Self { has_session: false, ..self.clone() }
+    }
+
+    /// Waits until the locks and leases that were dropped are released, and the contenders of
+    /// dropped calls have left their queues. It covers all clones, and waits at most for the
+    /// timeout. Await it before your runtime ends, or the next holder of a lock waits for the TTL.
+    pub async fn wait_for_cleanup(&self) {
+        let Tasks { runtime, cleanups, .. } = self.driver();
+        runtime.until(after(runtime.now(), self.timeout), cleanups.ended()).await;
+    }
+}
+
+/// # Reads
+impl Client {
+    /// Reads a key, and returns `None` if it has no value. The read sees every write that was
+    /// acknowledged before the call.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Found>, ClientError> {
+        self.get_at(key, SequenceNumber::ZERO).await
+    }
+
+    /// Reads a key at a read snapshot, such as a scan's snapshot or a write's last sequence number.
+    /// A snapshot of 0 reads the current state.
+    pub async fn get_at(
+        &self,
+        key: impl AsRef<[u8]>,
+        snapshot: SequenceNumber,
+    ) -> Result<Option<Found>, ClientError> {
+        let (mut caller, key) = (self.caller(), key.as_ref().to_vec());
+        self.read(async move { caller.get_at(&key, snapshot).await }).await
+    }
+
+    /// Reads several keys at one moment, at most
+    /// [`MAX_MULTI_GET_KEYS`](beachdb_base::limits::MAX_MULTI_GET_KEYS).
+    pub async fn multi_get(&self, keys: &[impl AsRef<[u8]>]) -> Result<MultiGetReply, ClientError> {
+        let (mut caller, keys) = (self.caller(), KeyList::of(keys.iter().map(AsRef::as_ref))?);
+        self.read(async move { caller.multi_get_at(&keys, SequenceNumber::ZERO).await }).await
+    }
+}
+
+/// # Writes
+///
+/// After `Ok`, a write is durable on a majority and applied. After an error,
+/// [`ClientError::effect`] returns whether it was applied.
+impl Client {
+    /// Sets a key. If the future is dropped, the write may still be applied, at most once.
+    pub async fn put(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Written, ClientError> {
+        self.send(Write::put(key.as_ref(), value.as_ref(), None)?, None).await
+    }
+
+    /// Sets a key if it is in the expected state. Otherwise nothing is written, and
+    /// [`ClientError::failed_condition`] returns the key's state. If the future is dropped, the
+    /// write may still be applied, at most once.
+    pub async fn put_if(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expect: Expect,
+    ) -> Result<Written, ClientError> {
+        self.send(Write::put(key.as_ref(), value.as_ref(), Some(expect))?, None).await
+    }
+
+    /// Deletes a key, whether or not it exists. If the future is dropped, the write may still be
+    /// applied, at most once.
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Written, ClientError> {
+        self.send(Write::delete(key.as_ref(), None)?, None).await
+    }
+
+    /// Deletes a key if it is in the expected state; see [`Client::put_if`]. If the future is
+    /// dropped, the write may still be applied, at most once.
+    pub async fn delete_if(
+        &self,
+        key: impl AsRef<[u8]>,
+        expect: Expect,
+    ) -> Result<Written, ClientError> {
+        self.send(Write::delete(key.as_ref(), Some(expect))?, None).await
+    }
+
+    /// Applies a batch atomically. If the future is dropped, the batch may still be applied, at
+    /// most once.
+    pub async fn write(&self, batch: WriteBatch) -> Result<Written, ClientError> {
+        self.send(Write::batch(Cow::Owned(batch))?, None).await
+    }
+}
+
+impl Client {
+    fn driver(&self) -> &Tasks {
+        &self.shared.origin.driver
+    }
+
+    /// A caller for requests that the node answers at once.
+    pub(super) fn caller(&self) -> Caller<Tasks> {
+        self.caller_on(Arc::clone(&self.shared.calls))
+    }
+
+    /// A caller for requests that wait for a change. The server reads no further request from a
+    /// connection that has too many in flight, so these must not share the line of the others.
+    pub(super) fn waiting_caller(&self) -> Caller<Tasks> {
+        let mut lines = locked(&self.shared.waits);
+        let users = |line: &Arc<Line>| Arc::strong_count(line) - 1;
+        let has_room =
+            |line: &&Arc<Line>| users(line) + line.in_flight() < MAX_CONNECTION_IN_FLIGHT;
+        let line = lines.iter().find(has_room).cloned().unwrap_or_else(|| {
+            let line = self.shared.calls.fork();
+            lines.push(Arc::clone(&line));
+            line
+        });
+        lines.retain(|line| users(line) > 0);
+        self.caller_on(line)
+    }
+
+    fn caller_on(&self, line: Arc<Line>) -> Caller<Tasks> {
+        let mut caller = self.shared.origin.sibling();
+        caller.timeout = self.timeout;
+        caller.last_used = self.shared.calls.last_used();
+        line.follow(&mut caller);
+        caller.driver.line = Some(line);
+        caller
+    }
+
+    /// Runs work that changes no data of the user.
+    pub(super) fn read<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, ClientError>> + Send + 'static,
+    ) -> Call<T> {
+        Call::start(self.driver(), Effect::None, work)
+    }
+
+    /// Runs a write. With a `lineage`, it fails in any other cluster.
+    pub(super) fn send<T: Outcome + 'static>(
+        &self,
+        write: Write<'static>,
+        lineage: Option<Lineage>,
+    ) -> Call<T> {
+        let is_read = write.is_read();
+        let shared = (self.has_session && !is_read).then(|| Arc::clone(&self.shared));
+        let mut caller = self.caller();
+        caller.stay_in(lineage);
+        let lost = if is_read { Effect::None } else { Effect::Unknown };
+        Call::start(self.driver(), lost, async move {
+            match shared {
+                Some(shared) => shared.session.write(&mut caller, write).await,
+                None => caller.write(&write).await,
+            }
+        })
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Client");
+        fields.field("endpoints", &self.shared.origin.options.endpoints);
+        fields.field("timeout", &self.timeout).field("has_session", &self.has_session).finish()
+    }
+}

@@ -1,0 +1,113 @@
+//! [`Lease`]: a lease that a task renews while its handle exists.
+
+use super::Client;
+use super::call::Call;
+use super::driver::Tasks;
+use crate::core::lease::KeptLease;
+use crate::{ClientError, LeaseId, LeaseState, SequenceNumber};
+use std::fmt;
+use std::time::Duration;
+
+/// A lease that a background task renews every third of its TTL. Dropping the handle revokes the
+/// lease in the background. If that fails, the lease expires.
+///
+/// The handle reports [`LeaseState::InDoubt`] before the lease can have expired, even if the
+/// network hangs. It learns of a revocation by another client only at the next renewal.
+#[must_use = "dropping a lease revokes it"]
+pub struct Lease(pub(super) KeptLease<Tasks>);
+
+/// # Leases
+impl Client {
+    /// Begins a [`Lease`] that renews itself. The cluster raises the TTL if it is too short to
+    /// outlast an election. If the future is dropped, a lease without keys may remain until its TTL
+    /// ends.
+    pub async fn lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
+        let mut caller = self.caller();
+        self.read(async move { caller.lease(ttl).await.map(Lease) }).await
+    }
+
+    /// Renews a lease that exists, and returns a handle that continues to renew it. Returns `None`
+    /// if the lease has ended. If the future is dropped, this client neither keeps nor revokes the
+    /// lease.
+    pub async fn keep_lease(&self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
+        let mut caller = self.caller();
+        let renewal = self.read(async move { Ok((caller.renew_for_keeping(id).await?, caller)) });
+        // A handle that is dropped inside the call would revoke the lease.
+        let (renewal, caller) = renewal.await?;
+        renewal.map(|(sent, info)| KeptLease::new(&caller, sent, info).map(Lease)).transpose()
+    }
+
+    /// Sets a key that is deleted when `lease` ends, and returns the sequence number. If the future
+    /// is dropped, the write may still be applied, at most once.
+    pub async fn put_with_lease(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        lease: LeaseId,
+    ) -> Result<SequenceNumber, ClientError> {
+        Ok(self.txn().put_with_lease(key, value, lease).commit().await?.seq)
+    }
+}
+
+impl Lease {
+    /// The id, for [`Client::put_with_lease`].
+    #[must_use]
+    pub const fn id(&self) -> LeaseId {
+        self.0.id()
+    }
+
+    /// The TTL that the cluster has granted.
+    #[must_use]
+    pub const fn ttl(&self) -> Duration {
+        self.0.ttl()
+    }
+
+    /// What is known about the lease now. It sends no request.
+    #[must_use]
+    pub fn state(&self) -> LeaseState {
+        self.0.state()
+    }
+
+    /// The time for which the lease cannot expire, even without another renewal. It is zero unless
+    /// the lease is held.
+    #[must_use]
+    pub fn time_left(&self) -> Duration {
+        self.0.time_left()
+    }
+
+    /// Why the last renewal failed; `None` if it succeeded.
+    #[must_use]
+    pub fn renewal_error(&self) -> Option<ClientError> {
+        self.0.renewal_error()
+    }
+
+    /// Waits until the lease is no longer held, and returns its state. Use it in `tokio::select!`
+    /// to stop the work that depends on the lease.
+    pub async fn wait_lost(&self) -> LeaseState {
+        self.0.wait_while(LeaseState::Held, Duration::MAX).await
+    }
+
+    /// Waits until the lease is no longer in doubt, and returns its state.
+    pub async fn wait_known(&self) -> LeaseState {
+        self.0.wait_while(LeaseState::InDoubt, Duration::MAX).await
+    }
+
+    /// Ends the lease and deletes its keys, unless it has already ended. After an error the lease
+    /// is no longer renewed, so it expires. If the future is dropped, the revocation continues.
+    pub async fn revoke(self) -> Result<(), ClientError> {
+        let driver = self.0.driver().clone();
+        Call::detached(&driver, self.0.revoke()).await
+    }
+
+    /// Stops the renewals without a revocation. The lease expires, unless a client continues it
+    /// with [`Client::keep_lease`].
+    pub fn detach(self) -> LeaseId {
+        self.0.detach()
+    }
+}
+
+impl fmt::Debug for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

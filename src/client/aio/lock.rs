@@ -1,0 +1,169 @@
+//! [`Lock`] and [`Leader`]: the locks and elections of the async client.
+
+use super::driver::Tasks;
+use super::{Client, Lease};
+use crate::core::keys::Write;
+use crate::core::lease::KeptLease;
+use crate::core::lock::Place;
+use crate::{ClientError, Compare, TxnResult};
+use std::time::Duration;
+
+/// A lock that was acquired. Dropping it releases the lock in the background.
+///
+/// A process can pause between any check and its next action. So a lock alone protects nothing: a
+/// write to the cluster needs [`Lock::guard`], and any other resource must check [`Lock::fence`].
+/// The [module `lock`](crate::lock) describes the queue.
+///
+/// ```
+/// use beachdb_client::{ClientError, aio::Client};
+/// use std::time::Duration;
+///
+/// # async fn prepare_report() -> String { String::new() }
+/// /// Returns whether the report was written.
+/// async fn report(client: &Client) -> Result<bool, ClientError> {
+///     let lock = client.lock("locks/report", Duration::from_secs(15)).await?;
+///     let text = tokio::select! {
+///         text = prepare_report() => text,
+///         _ = lock.lease().wait_lost() => return Ok(false),
+///     };
+///     let result = client.txn().compare(lock.guard()).put("report", text).commit().await?;
+///     lock.unlock().await?;
+///     Ok(result.succeeded)
+/// }
+/// ```
+#[derive(Debug)]
+#[must_use = "dropping a lock releases it"]
+pub struct Lock {
+    client: Client,
+    lease: Lease,
+    place: Place,
+}
+
+/// A candidate that was elected. Dropping it resigns in the background.
+#[derive(Debug)]
+#[must_use = "dropping a leader resigns"]
+pub struct Leader(Lock);
+
+/// # Locks and elections
+impl Client {
+    /// Waits for the lock `name`, however long it takes. Contenders get it in the order of their
+    /// arrival. If this process fails, the cluster releases the lock after `ttl`. The cluster
+    /// raises a TTL that is too short to outlast an election.
+    ///
+    /// Joining the queue must succeed within the client's timeout. After that, an outage does not
+    /// end the wait, but the error is [`ClientError::Lost`] if the contender's lease expires. If
+    /// the future is dropped, the contender leaves the queue.
+    pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, ClientError> {
+        self.acquire(name.as_ref().to_vec(), Vec::new(), ttl).await
+    }
+
+    /// Like [`Client::lock`], but leaves the queue and returns `None` after `wait`. With
+    /// [`Duration::ZERO`], it takes the lock only if it is free.
+    pub async fn try_lock(
+        &self,
+        name: impl AsRef<[u8]>,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Option<Lock>, ClientError> {
+        let (mut caller, name) = (self.waiting_caller(), name.as_ref().to_vec());
+        let held = self.read(async move { caller.try_lock(&name, b"", ttl, wait).await }).await?;
+        Ok(held.map(|held| self.as_lock(held)))
+    }
+
+    /// Waits until this candidate leads the election `name`, and publishes `value`, such as its
+    /// address. An election is a [lock](Client::lock) with a value. If the future is dropped, the
+    /// candidate withdraws.
+    pub async fn campaign(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<Leader, ClientError> {
+        self.acquire(name.as_ref().to_vec(), value.as_ref().to_vec(), ttl).await.map(Leader)
+    }
+
+    async fn acquire(
+        &self,
+        name: Vec<u8>,
+        value: Vec<u8>,
+        ttl: Duration,
+    ) -> Result<Lock, ClientError> {
+        let mut caller = self.waiting_caller();
+        let held = self.read(async move {
+            let (lease, place) = caller.contend(&name, &value, ttl).await?;
+            caller.acquire(&lease, &place).await?;
+            Ok((lease, place))
+        });
+        Ok(self.as_lock(held.await?))
+    }
+
+    fn as_lock(&self, (lease, place): (KeptLease<Tasks>, Place)) -> Lock {
+        Lock { client: self.clone(), lease: Lease(lease), place }
+    }
+}
+
+impl Lock {
+    /// The fencing number. Each later holder of the lock has a greater one. A resource must refuse
+    /// a request whose number is smaller than one that it has seen.
+    #[must_use]
+    pub const fn fence(&self) -> u64 {
+        self.place.fence()
+    }
+
+    /// The key that represents the holder.
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        self.place.key()
+    }
+
+    /// The lease of the key. It reports when the lock may have expired, but not that another client
+    /// has deleted the key. Other keys with this lease are deleted when the lock is released.
+    pub const fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// A compare that holds only while this holder has the lock. A transaction with it is safe,
+    /// however late it arrives. If a transaction with further compares fails, [`Lock::verify`]
+    /// shows whether the lock was the cause.
+    #[must_use]
+    pub fn guard(&self) -> Compare {
+        self.place.guard()
+    }
+
+    /// Asks the cluster whether this holder still has the lock. Unlike the lease's state, this call
+    /// also detects that another client has deleted the key.
+    pub async fn verify(&self) -> Result<bool, ClientError> {
+        self.commit_guarded(None).await
+    }
+
+    /// Releases the lock. After an error the cluster releases it when the lease expires. If the
+    /// future is dropped, the release continues.
+    pub async fn unlock(self) -> Result<(), ClientError> {
+        self.lease.revoke().await
+    }
+
+    async fn commit_guarded(&self, value: Option<&[u8]>) -> Result<bool, ClientError> {
+        let write = Write::txn(&self.place.guarded(value))?;
+        let result: TxnResult = self.client.send(write, Some(self.lease.0.lineage())).await?;
+        Ok(result.succeeded)
+    }
+}
+
+impl Leader {
+    /// The lock that it holds, with the fencing number, the guard for transactions, and the lease.
+    pub const fn lock(&self) -> &Lock {
+        &self.0
+    }
+
+    /// Publishes a new value. The error is [`ClientError::Lost`] if this candidate no longer
+    /// leads. If the future is dropped, the write may still be applied, at most once.
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), ClientError> {
+        let is_held = self.0.commit_guarded(Some(value.as_ref())).await?;
+        if is_held { Ok(()) } else { Err(self.0.place.lost()) }
+    }
+
+    /// Lets the next candidate lead; see [`Lock::unlock`].
+    pub async fn resign(self) -> Result<(), ClientError> {
+        self.0.unlock().await
+    }
+}

@@ -1,0 +1,90 @@
+//! [`Steps`]: turns a source of the core into a stream.
+//!
+//! A step that needs a request is a [`Call`], which the stream owns. So a reader can stop waiting
+//! at any time without losing an item, and nothing is fetched before the reader asks for it.
+
+use super::call::Call;
+use super::driver::Tasks;
+use crate::core::Caller;
+use crate::{ClientError, Effect};
+use std::fmt::Debug;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+pub(super) type Next<T> = Option<Result<T, ClientError>>;
+
+/// The state of a scan, a watch, or an observer.
+pub(super) trait Source: Send + 'static {
+    type Item: Send + Debug;
+
+    /// The next item or the end, unless that needs a request.
+    fn ready(&mut self) -> Poll<Next<Self::Item>>;
+
+    fn fetch(
+        &mut self,
+        caller: &mut Caller<Tasks>,
+    ) -> impl Future<Output = Next<Self::Item>> + Send;
+}
+
+#[derive(Debug)]
+pub(super) enum Steps<S: Source> {
+    Idle(Box<Reader<S>>),
+    Fetching(Call<Fetched<S>>),
+    Over,
+}
+
+type Fetched<S> = (Box<Reader<S>>, Next<<S as Source>::Item>);
+
+#[derive(Debug)]
+pub(super) struct Reader<S> {
+    source: S,
+    caller: Caller<Tasks>,
+}
+
+impl<S: Source> Steps<S> {
+    pub fn new(source: S, caller: Caller<Tasks>) -> Self {
+        Self::idle(Box::new(Reader { source, caller }))
+    }
+
+    fn idle(mut reader: Box<Reader<S>>) -> Self {
+        // A reader that pauses must not keep a connection open that its line has left.
+        (reader.caller.connection, reader.caller.seen_move) = (None, 0);
+        Self::Idle(reader)
+    }
+
+    /// The source, unless a step has it.
+    pub fn source(&self) -> Option<&S> {
+        if let Self::Idle(reader) = self { Some(&reader.source) } else { None }
+    }
+
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Next<S::Item>> {
+        if let Self::Idle(reader) = self
+            && let Poll::Ready(next) = reader.source.ready()
+        {
+            return Poll::Ready(next);
+        }
+        *self = match std::mem::replace(self, Self::Over) {
+            Self::Idle(reader) => Self::Fetching(reader.fetch()),
+            other => other,
+        };
+
+        let Self::Fetching(call) = self else { return Poll::Ready(None) };
+        let next;
+        (*self, next) = match ready!(Pin::new(call).poll(context)) {
+            Ok((reader, next @ Some(Ok(_)))) => (Self::idle(reader), next),
+            Ok((_, next)) => (Self::Over, next),
+            Err(error) => (Self::Over, Some(Err(error))),
+        };
+        Poll::Ready(next)
+    }
+}
+
+impl<S: Source> Reader<S> {
+    fn fetch(mut self: Box<Self>) -> Call<Fetched<S>> {
+        let driver = self.caller.driver.clone();
+        Call::start(&driver, Effect::None, async move {
+            let next = self.source.fetch(&mut self.caller).await;
+            Ok((self, next))
+        })
+    }
+}

@@ -1,0 +1,236 @@
+//! [`Scan`], [`Watch`], and [`Observer`]: the streams of the async client.
+
+use super::Client;
+use super::driver::Tasks;
+use super::steps::{Next, Source, Steps};
+use crate::core::Caller;
+use crate::core::election::Succession;
+use crate::core::scan::Pager;
+use crate::core::watch::Watcher;
+use crate::{Change, ClientError, Entry, ScanEntry, ScanOptions, SequenceNumber, WatchOptions};
+use futures_core::Stream;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+/// A stream of the entries of a range, all from one moment. It ends after the last entry, or after
+/// an error. `SNAPSHOT_TOO_OLD` means that its reader has paused for too long.
+#[derive(Debug)]
+#[must_use = "a scan fetches its pages only while it is read"]
+pub struct Scan {
+    steps: Steps<Pager>,
+    snapshot: SequenceNumber,
+}
+
+/// A stream of changes, each once and in order, whatever happens to nodes and connections.
+///
+/// After a node has answered once, the watch survives outages. The stream ends after it returns an
+/// error. `SNAPSHOT_TOO_OLD` means that the cluster no longer has the next change. Then scan the
+/// range again, and watch from the number after [`Scan::snapshot`].
+#[derive(Debug)]
+#[must_use = "a watch fetches changes only while it is read"]
+pub struct Watch {
+    steps: Steps<Watcher>,
+    next_seq: SequenceNumber,
+}
+
+/// A stream of the leaders of an election: the present one, and then each new leader or value.
+/// The item `Ok(None)` means that the election has no leader. The stream survives outages, and ends
+/// after an error.
+#[derive(Debug)]
+#[must_use = "an observer fetches changes only while it is read"]
+pub struct Observer(Steps<Succession>);
+
+/// # Scans and watches
+impl Client {
+    /// Reads the keys of a range, page by page. This call fetches the first page, and so fixes the
+    /// moment that all pages show.
+    pub async fn scan(&self, options: ScanOptions) -> Result<Scan, ClientError> {
+        let mut caller = self.caller();
+        self.read(async move {
+            let mut pager = Pager::new(options);
+            if pager.needs_page() {
+                pager.fetch(&mut caller).await;
+            }
+            pager.take_failure().map_or(Ok(()), Err)?;
+            Ok(Scan { snapshot: pager.snapshot(), steps: Steps::new(pager, caller) })
+        })
+        .await
+    }
+
+    /// Reads the keys that begin with `prefix`; see [`Client::scan`].
+    pub async fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Scan, ClientError> {
+        self.scan(ScanOptions::prefix(prefix.as_ref())).await
+    }
+
+    /// Watches a range. Without [a position](WatchOptions::from), the watch returns every change
+    /// made after this call returns.
+    ///
+    /// To keep a copy of a range current, scan it, and then watch from the next number:
+    ///
+    /// ```
+    /// use beachdb_client::{ChangeKind, ClientError, WatchOptions, aio::Client};
+    /// use std::collections::BTreeMap;
+    ///
+    /// async fn mirror(client: &Client) -> Result<(), ClientError> {
+    ///     let mut copy = BTreeMap::new();
+    ///     let mut scan = client.scan_prefix("jobs/").await?;
+    ///     while let Some(entry) = scan.next().await.transpose()? {
+    ///         copy.insert(entry.key, entry.value);
+    ///     }
+    ///
+    ///     let options = WatchOptions::prefix(b"jobs/").from(scan.snapshot().next());
+    ///     let mut watch = client.watch(options).await?;
+    ///     while let Some(change) = watch.next().await.transpose()? {
+    ///         match change.kind {
+    ///             ChangeKind::Put { value, .. } => drop(copy.insert(change.key, value)),
+    ///             ChangeKind::Delete => drop(copy.remove(&change.key)),
+    ///             ChangeKind::DeleteRange { end } => {
+    ///                 copy.retain(|key, _| *key < change.key || (!end.is_empty() && *key >= end));
+    ///             }
+    ///         }
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    pub async fn watch(&self, options: WatchOptions) -> Result<Watch, ClientError> {
+        options.check()?;
+        let mut caller = self.waiting_caller();
+        self.read(async move {
+            let mut watcher = Watcher::start(&mut caller, options).await;
+            watcher.take_start_failure().map_or(Ok(()), Err)?;
+            Ok(Watch { next_seq: watcher.next_seq(), steps: Steps::new(watcher, caller) })
+        })
+        .await
+    }
+
+    /// Watches one key from now on.
+    pub async fn watch_key(&self, key: impl AsRef<[u8]>) -> Result<Watch, ClientError> {
+        self.watch(WatchOptions::key(key.as_ref())).await
+    }
+
+    /// Watches the keys that begin with `prefix` from now on.
+    pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, ClientError> {
+        self.watch(WatchOptions::prefix(prefix.as_ref())).await
+    }
+}
+
+/// # Observers of elections
+impl Client {
+    /// The present leader of the election `name`, if there is one. [`Entry::value`] is what it has
+    /// published, and [`Entry::created`] is its fencing number.
+    pub async fn leader(&self, name: impl AsRef<[u8]>) -> Result<Option<Entry>, ClientError> {
+        let (mut caller, name) = (self.caller(), name.as_ref().to_vec());
+        self.read(async move { caller.leader_of(&name).await }).await
+    }
+
+    /// The present leader of the election `name`, and all later ones.
+    pub async fn observe(&self, name: impl AsRef<[u8]>) -> Result<Observer, ClientError> {
+        let (mut caller, name) = (self.waiting_caller(), name.as_ref().to_vec());
+        self.read(async move {
+            let mut succession = Succession::start(&mut caller, &name).await;
+            succession.take_start_failure().map_or(Ok(()), Err)?;
+            Ok(Observer(Steps::new(succession, caller)))
+        })
+        .await
+    }
+}
+
+impl Scan {
+    /// The next entry. If the future is dropped, the next call returns that entry.
+    pub async fn next(&mut self) -> Option<Result<ScanEntry, ClientError>> {
+        poll_fn(|context| self.steps.poll_next(context)).await
+    }
+
+    /// The sequence number of the moment that the scan shows.
+    #[must_use]
+    pub const fn snapshot(&self) -> SequenceNumber {
+        self.snapshot
+    }
+}
+
+impl Watch {
+    /// Waits for the next change. If the future is dropped, the next call returns that change.
+    pub async fn next(&mut self) -> Option<Result<Change, ClientError>> {
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// The sequence number from which another watch continues this one. If this watch has returned
+    /// only part of a transaction, the new watch repeats the whole transaction.
+    #[must_use]
+    pub const fn next_seq(&self) -> SequenceNumber {
+        self.next_seq
+    }
+}
+
+impl Observer {
+    /// Waits for the next leader. If the future is dropped, the next call returns that leader.
+    pub async fn next(&mut self) -> Option<Result<Option<Entry>, ClientError>> {
+        poll_fn(|context| self.0.poll_next(context)).await
+    }
+}
+
+impl Stream for Scan {
+    type Item = Result<ScanEntry, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.steps.poll_next(context)
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Change, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = ready!(self.steps.poll_next(context));
+        self.next_seq = self.steps.source().map_or(self.next_seq, Watcher::next_seq);
+        Poll::Ready(next)
+    }
+}
+
+impl Stream for Observer {
+    type Item = Result<Option<Entry>, ClientError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_next(context)
+    }
+}
+
+impl Source for Pager {
+    type Item = ScanEntry;
+
+    fn ready(&mut self) -> Poll<Next<ScanEntry>> {
+        if self.needs_page() { Poll::Pending } else { Poll::Ready(self.pop()) }
+    }
+
+    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Next<ScanEntry> {
+        while self.needs_page() {
+            Self::fetch(self, caller).await;
+        }
+        self.pop()
+    }
+}
+
+impl Source for Watcher {
+    type Item = Change;
+
+    fn ready(&mut self) -> Poll<Next<Change>> {
+        self.pop().map_or(Poll::Pending, |change| Poll::Ready(Some(Ok(change))))
+    }
+
+    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Next<Change> {
+        self.next(caller).await
+    }
+}
+
+impl Source for Succession {
+    type Item = Option<Entry>;
+
+    fn ready(&mut self) -> Poll<Next<Option<Entry>>> {
+        self.pop().map_or(Poll::Pending, |leader| Poll::Ready(Some(Ok(leader))))
+    }
+
+    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Next<Option<Entry>> {
+        self.next(caller).await
+    }
+}

@@ -1,0 +1,288 @@
+//! [`Connection`]: a [`Wire`] whose node has answered HELLO. Its owner handles retries.
+//!
+//! Invariant: after any error the connection is dropped by its owner; a stream in an unknown state
+//! is never reused.
+
+use super::Wire;
+use super::call::Attempt;
+use super::deadline::Limits;
+use crate::ClientOptions;
+use beachdb_base::access::Secret;
+use beachdb_base::{ClusterUid, Nanos, NodeId, RegionId, ReplicaId};
+use beachdb_proto::documents::Members;
+use beachdb_proto::internal::ClusterIdentity;
+use beachdb_proto::{
+    AuthRequest, ErrorCode, ErrorReply, HelloReply, HelloRequest, PROTOCOL_VERSION, Request,
+    Response,
+};
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+/// Why there is no reply.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Broken {
+    /// No machine has accepted or refused the connection in time.
+    #[error("{0}")]
+    Unreachable(String),
+    /// A program has accepted the connection, but does not reply in time.
+    #[error("{0}")]
+    Silent(String),
+    /// Any other I/O error.
+    #[error("{0}")]
+    Io(String),
+    /// The server closed the connection with this error. The number is the id of the request that
+    /// caused it, or 0.
+    #[error("{0}")]
+    Closed(ErrorReply, u64),
+    /// The bytes are not frames.
+    #[error("not this protocol: {0}")]
+    Protocol(String),
+}
+
+impl Broken {
+    pub fn of_connect(error: &io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::TimedOut => Self::Unreachable(format!("connect: {error}")),
+            _ => Self::Io(format!("connect: {error}")),
+        }
+    }
+}
+
+/// How an exchange has failed.
+#[derive(Debug)]
+pub(crate) struct Unanswered {
+    pub cause: Broken,
+    /// The request's id, if the server may have received all of its frame.
+    pub sent_as: Option<u64>,
+    /// The connection had no other request in flight.
+    pub was_alone: bool,
+}
+
+impl Unanswered {
+    pub const fn unsent(cause: Broken) -> Self {
+        Self { cause, sent_as: None, was_alone: false }
+    }
+
+    /// What the failure means for the request.
+    pub fn into_attempt(self) -> Attempt {
+        let Some(id) = self.sent_as else { return Attempt::NotSent(self.cause.to_string()) };
+        let (reply, about) = match self.cause {
+            Broken::Unreachable(cause) | Broken::Silent(cause) | Broken::Io(cause) => {
+                return Attempt::Lost(cause);
+            }
+            Broken::Protocol(cause) => return Attempt::Protocol(cause),
+            Broken::Closed(reply, about) => (reply, about),
+        };
+
+        let is_refused = match reply.code {
+            // The server first answers every request that it has accepted.
+            ErrorCode::ShuttingDown | ErrorCode::IdleTimeout => true,
+            // The server was waiting for a frame, but may have accepted earlier ones.
+            ErrorCode::TooManyConnections | ErrorCode::SlowFrame if self.was_alone => true,
+            _ => about == id,
+        };
+        if is_refused { Attempt::Refused(reply) } else { Attempt::Lost(reply.to_string()) }
+    }
+}
+
+/// A connection that has completed HELLO.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection<W> {
+    pub wire: W,
+    /// The node is expected to accept a write, because it leads or forwards.
+    pub takes_writes: bool,
+    greeting: Arc<Greeting>,
+    is_logged_in: bool,
+}
+
+/// What a node has said about itself.
+#[derive(Clone, Debug)]
+struct Greeting {
+    hello: HelloReply,
+    /// `None` if the server does not reveal it.
+    identity: Option<ClusterIdentity>,
+    region: RegionId,
+}
+
+impl<W: Wire> Connection<W> {
+    /// Sends HELLO. With `redirect`, it asks the node to redirect writes to the leader.
+    pub async fn open(
+        mut wire: W,
+        options: &ClientOptions,
+        redirect: bool,
+        deadline: Nanos,
+    ) -> Result<Self, Broken> {
+        let request = HelloRequest {
+            min_version: PROTOCOL_VERSION,
+            max_version: PROTOCOL_VERSION,
+            name: &options.name,
+            cluster: &options.cluster,
+            redirect,
+        };
+        let mut hello = match greet(&mut wire, request, deadline).await {
+            // A server that does not know the flag always redirects.
+            Err(Broken::Closed(reply, _)) if redirect && reply.code == ErrorCode::BadRequest => {
+                greet(&mut wire, HelloRequest { redirect: false, ..request }, deadline).await?
+            }
+            greeted => greeted?,
+        };
+
+        let region = hello.region().unwrap_or(RegionId::FIRST);
+        let identity = ClusterIdentity::take_from(&mut hello);
+        let needs_members = identity.is_none() && predates_identity(&hello);
+        let greeting = Arc::new(Greeting { hello, identity, region });
+        let mut connection = Self { wire, takes_writes: !redirect, greeting, is_logged_in: false };
+        if needs_members {
+            connection.log_in(options, deadline).await?;
+            let identity = connection.members(deadline).await?.as_ref().and_then(identity_in);
+            Arc::make_mut(&mut connection.greeting).identity = identity;
+        }
+        Ok(connection)
+    }
+
+    pub fn hello(&self) -> &HelloReply {
+        &self.greeting.hello
+    }
+
+    /// The region and the cluster of the node, if it has revealed them.
+    pub fn cluster(&self) -> Option<(RegionId, &ClusterIdentity)> {
+        if self.is_blank() {
+            return None;
+        }
+        Some((self.greeting.region, self.greeting.identity.as_ref()?))
+    }
+
+    /// Whether the node was still waiting to join a cluster when it answered HELLO.
+    pub fn is_blank(&self) -> bool {
+        let Greeting { identity, region, .. } = &*self.greeting;
+        !region.is_valid() || identity.as_ref().is_some_and(|found| found.uid.is_none())
+    }
+
+    /// Makes a request that changes no data.
+    pub async fn ask(
+        &mut self,
+        request: &Request<'_>,
+        deadline: Nanos,
+    ) -> Result<Response, Broken> {
+        ask(&mut self.wire, request, deadline).await
+    }
+
+    /// Asks for the members. Returns `None` if the node refuses.
+    pub async fn members(&mut self, deadline: Nanos) -> Result<Option<Members>, Broken> {
+        match self.ask(&Request::Members, deadline).await? {
+            Response::Members(json) => Ok(serde_json::from_str(&json).ok()),
+            Response::Error(_) => Ok(None),
+            other => Err(Broken::Protocol(format!("unexpected reply to MEMBERS: {other:?}"))),
+        }
+    }
+
+    /// Sends the login of `options`, if there is one and it was not sent before.
+    pub async fn log_in(&mut self, options: &ClientOptions, deadline: Nanos) -> Result<(), Broken> {
+        let Some(login) = &options.login else { return Ok(()) };
+        if std::mem::replace(&mut self.is_logged_in, true) {
+            return Ok(());
+        }
+        let token = Secret(login.token.reveal().as_bytes());
+        match self.ask(&Request::Auth(AuthRequest { user: &login.user, token }), deadline).await? {
+            Response::LoggedIn => Ok(()),
+            Response::Error(reply) => Err(Broken::Closed(reply, 0)),
+            other => Err(Broken::Protocol(format!("unexpected reply to AUTH: {other:?}"))),
+        }
+    }
+}
+
+async fn ask(
+    wire: &mut impl Wire,
+    request: &Request<'_>,
+    deadline: Nanos,
+) -> Result<Response, Broken> {
+    wire.exchange(request, 0, Limits::at(deadline)).await.map_err(|failure| failure.cause)
+}
+
+async fn greet(
+    wire: &mut impl Wire,
+    hello: HelloRequest<'_>,
+    deadline: Nanos,
+) -> Result<HelloReply, Broken> {
+    match ask(wire, &Request::Hello(hello), deadline).await? {
+        Response::Hello(reply) => Ok(reply),
+        Response::Error(reply) => Err(Broken::Closed(reply, 0)),
+        other => Err(Broken::Protocol(format!("unexpected reply to HELLO: {other:?}"))),
+    }
+}
+
+/// Whether the server is older than 0.5, and so reveals its identity only in MEMBERS.
+fn predates_identity(hello: &HelloReply) -> bool {
+    let minor = hello.server.strip_prefix("beachd 0.").and_then(|rest| rest.split('.').next());
+    matches!(minor, Some("1" | "2" | "3" | "4"))
+}
+
+fn identity_in(document: &Members) -> Option<ClusterIdentity> {
+    let number = |hex: &str| u64::from_str_radix(hex, 16).ok();
+    let uid = match &document.cluster_uid {
+        Some(uid) => ClusterUid(number(uid)?),
+        None if document.members.is_empty() => ClusterUid::NONE,
+        None => return None,
+    };
+    let members = document.members.iter().filter_map(|member| {
+        Some(ReplicaId { node: NodeId(member.node), incarnation: number(&member.incarnation)? })
+    });
+    Some(ClusterIdentity::new(uid, members))
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the server is a thread")]
+mod tests {
+    use super::*;
+    use beachdb_proto::Effect;
+    use beachdb_proto::frame::{self, CrcPolicy, Decoded};
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    /// The flag of each HELLO that a client sends until its connection is open.
+    fn greetings(follow_leader: bool, knows_flag: bool) -> Vec<bool> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = listener.local_addr().unwrap().to_string();
+        let server = std::thread::spawn(move || {
+            let mut stream = listener.accept().unwrap().0;
+            let mut flags = Vec::new();
+            let mut length = [0; 4];
+            while stream.read_exact(&mut length).is_ok() {
+                let mut bytes = length.to_vec();
+                bytes.resize(u32::from_be_bytes(length) as usize, 0);
+                stream.read_exact(&mut bytes[4..]).unwrap();
+                let Ok(Decoded::Frame { header, body, .. }) =
+                    frame::decode(&bytes, CrcPolicy::Required)
+                else {
+                    panic!("not a frame")
+                };
+                let Ok(Request::Hello(hello)) = Request::decode_frame(&header, body) else {
+                    panic!("not HELLO")
+                };
+                flags.push(hello.redirect);
+                let response = match hello.redirect && !knows_flag {
+                    true => Response::Error(ErrorReply::new(
+                        ErrorCode::BadRequest,
+                        Effect::None,
+                        "reserved",
+                    )),
+                    false => Response::Hello(HelloReply::with_limits(NodeId(1), "test", 0)),
+                };
+                let mut out = Vec::new();
+                response.encode(&mut out, header.opcode, header.request_id);
+                stream.write_all(&out).unwrap();
+            }
+            flags
+        });
+        let options = ClientOptions { follow_leader, ..ClientOptions::new([endpoint]) };
+        drop(crate::Client::with_options(options).unwrap());
+        server.join().unwrap()
+    }
+
+    #[test]
+    fn hello_asks_for_redirects_unless_the_server_does_not_know_the_flag() {
+        assert_eq!(greetings(true, true), [true]);
+        assert_eq!(greetings(true, false), [true, false]);
+        assert_eq!(greetings(false, true), [false]);
+    }
+}

@@ -1,0 +1,217 @@
+//! The requests about leases, and [`KeptLease`], which is renewed while it exists.
+
+use super::keeper::{Keeper, Slot};
+use super::lineage::Lineage;
+use super::signal::Signal;
+use super::tenure::{LeaseState, Tenure};
+use super::{Caller, Driver};
+use crate::ClientError;
+use beachdb_base::limits::MAX_LEASE_TTL_MS;
+use beachdb_base::{LeaseId, Nanos};
+use beachdb_proto::{ErrorCode, LeaseIds, LeaseInfo, LeaseReply, LeaseRequest, Request, Response};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl<D: Driver> Caller<D> {
+    pub async fn grant_lease(&mut self, ttl: Duration) -> Result<LeaseInfo, ClientError> {
+        // The server refuses a longer one, and names the limit.
+        let ttl_ms = ttl.as_nanos().div_ceil(1_000_000).min(u128::from(MAX_LEASE_TTL_MS) + 1);
+        let request = LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: ttl_ms as u64 };
+        let response = self.call_repeatedly(&Request::Lease(request), |_| None).await;
+        Ok(self.as_leases(&request, response)?.leases[0])
+    }
+
+    /// Renews as many leases as fit in one request. `None` is a lease that has ended.
+    pub async fn renew_leases(
+        &mut self,
+        ids: &[LeaseId],
+    ) -> Result<Vec<Option<LeaseInfo>>, ClientError> {
+        let ids: Vec<_> = ids.iter().map(|id| id.0.to_be_bytes()).collect();
+        let reply = self.call_lease(LeaseRequest::Renew(LeaseIds::new(&ids))).await?;
+        Ok(reply.leases.into_iter().map(|info| (info.ttl_ms > 0).then_some(info)).collect())
+    }
+
+    pub async fn revoke_lease(&mut self, id: LeaseId) -> Result<(), ClientError> {
+        let request = LeaseRequest::Revoke(id);
+        // A try whose reply was lost may have ended the lease.
+        let has_ended = |error: &ClientError| {
+            is_not_found(error).then(|| Response::Leases(LeaseReply::default()))
+        };
+        match self.call_repeatedly(&Request::Lease(request), has_ended).await.map_err(explain)? {
+            Response::Written { .. } | Response::Leases(_) => Ok(()),
+            other => Err(self.unexpected(request.opcode(), &other)),
+        }
+    }
+
+    pub async fn call_lease(
+        &mut self,
+        request: LeaseRequest<'_>,
+    ) -> Result<LeaseReply, ClientError> {
+        let response = self.call(&Request::Lease(request)).await;
+        self.as_leases(&request, response)
+    }
+
+    /// The reply to `request`, if it has as many leases as the request names.
+    pub(super) fn as_leases(
+        &mut self,
+        request: &LeaseRequest<'_>,
+        response: Result<Response, ClientError>,
+    ) -> Result<LeaseReply, ClientError> {
+        let is_complete = |reply: &LeaseReply| match request {
+            LeaseRequest::Renew(ids) => ids.iter().eq(reply.leases.iter().map(|info| info.id)),
+            LeaseRequest::List { .. } => true,
+            _ => reply.leases.len() == 1,
+        };
+        match response.map_err(explain)? {
+            Response::Leases(reply) if is_complete(&reply) => Ok(reply),
+            other => Err(self.unexpected(request.opcode(), &other)),
+        }
+    }
+
+    /// Begins a lease that renews itself.
+    pub async fn lease(&mut self, ttl: Duration) -> Result<KeptLease<D>, ClientError> {
+        let sent = self.now();
+        let info = self.grant_lease(ttl).await?;
+        KeptLease::new(self, sent, info)
+    }
+
+    /// Renews a lease from now on, unless it has ended.
+    pub async fn keep_lease(&mut self, id: LeaseId) -> Result<Option<KeptLease<D>>, ClientError> {
+        let renewal = self.renew_for_keeping(id).await?;
+        renewal.map(|(sent, info)| KeptLease::new(self, sent, info)).transpose()
+    }
+
+    /// Renews a lease, and returns what [`KeptLease::new`] needs.
+    pub async fn renew_for_keeping(
+        &mut self,
+        id: LeaseId,
+    ) -> Result<Option<(Nanos, LeaseInfo)>, ClientError> {
+        let sent = self.now();
+        Ok(self.renew_leases(&[id]).await?[0].map(|info| (sent, info)))
+    }
+}
+
+/// A lease that its keeper renews. A drop revokes it.
+pub(crate) struct KeptLease<D: Driver> {
+    keeper: Arc<Keeper<D>>,
+    slot: Slot,
+    id: LeaseId,
+    ttl: Duration,
+    /// The timeout of this lease's client. Clients with different timeouts share a keeper.
+    timeout: Duration,
+}
+
+impl<D: Driver> KeptLease<D> {
+    /// Keeps a lease that `caller` has just granted or renewed, with a request that it has `sent`.
+    pub fn new(caller: &Caller<D>, sent: Nanos, info: LeaseInfo) -> Result<Self, ClientError> {
+        let LeaseInfo { id, ttl_ms, .. } = info;
+        let keeper = caller.keeper();
+        let slot = keeper.add(caller, id, Tenure::new(sent, ttl_ms))?;
+        Ok(Self { keeper, slot, id, ttl: Duration::from_millis(ttl_ms), timeout: caller.timeout })
+    }
+
+    pub const fn id(&self) -> LeaseId {
+        self.id
+    }
+
+    pub const fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
+    pub fn driver(&self) -> &D {
+        self.keeper.driver()
+    }
+
+    /// The cluster of this lease.
+    pub fn lineage(&self) -> Lineage {
+        self.keeper.lineage()
+    }
+
+    pub fn state(&self) -> LeaseState {
+        self.keeper.tenure(self.slot).state(self.driver().now())
+    }
+
+    pub fn time_left(&self) -> Duration {
+        self.keeper.tenure(self.slot).left(self.driver().now())
+    }
+
+    pub fn renewal_error(&self) -> Option<ClientError> {
+        self.keeper.failure()
+    }
+
+    /// Waits at most `time` while the lease has the state `before`, and returns its state.
+    pub async fn wait_while(&self, before: LeaseState, time: Duration) -> LeaseState {
+        self.keeper.wait_while(self.slot, before, time).await
+    }
+
+    /// Ends the lease, unless it has ended before.
+    pub async fn revoke(self) -> Result<(), ClientError> {
+        self.keeper.remove(self.slot);
+        match self.keeper.revoke(self.id, self.timeout).await {
+            Err(error) if is_not_found(&error) => Ok(()),
+            revoked => revoked,
+        }
+    }
+
+    /// Stops the renewals without a revocation.
+    pub fn detach(self) -> LeaseId {
+        self.keeper.remove(self.slot);
+        self.id
+    }
+
+    /// Like a drop, but it waits for the revocation until `deadline`. The revocation continues
+    /// after that, so that the next contender need not wait for the TTL.
+    pub(super) async fn abandon(self, deadline: Nanos) {
+        let Some(revoke) = self.release() else { return };
+        let has_ended = Arc::new(Signal::default());
+        let (ended, signal) = (has_ended.listen(), Arc::clone(&has_ended));
+        let revocation = async move {
+            revoke.await;
+            signal.notify();
+        };
+        if self.driver().spawn(revocation).is_ok() {
+            self.driver().until(deadline, ended).await;
+        } else {
+            let time = Duration::from_nanos(deadline.since(self.driver().now()));
+            // After an error the lease expires.
+            drop(self.keeper.revoke(self.id, time).await);
+        }
+    }
+
+    /// Stops the renewals. Returns the revocation, if the lease is still held.
+    fn release(&self) -> Option<impl Future<Output = ()> + Send + use<D>> {
+        // With this limit, an outage delays the drops of any number of leases by one TTL at most.
+        let time = self.keeper.remove(self.slot)?.left(self.driver().now()).min(self.timeout);
+        if time.is_zero() {
+            return None;
+        }
+        let (keeper, id) = (Arc::clone(&self.keeper), self.id);
+        // After an error the lease expires.
+        Some(async move { drop(keeper.revoke(id, time).await) })
+    }
+}
+
+impl<D: Driver> Drop for KeptLease<D> {
+    fn drop(&mut self) {
+        if let Some(revoke) = self.release() {
+            self.driver().clean_up(revoke);
+        }
+    }
+}
+
+impl<D: Driver> fmt::Debug for KeptLease<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { id, ttl, .. } = self;
+        let mut fields = f.debug_struct("Lease");
+        fields.field("id", id).field("ttl", ttl).field("state", &self.state()).finish()
+    }
+}
+
+pub(crate) fn is_not_found(error: &ClientError) -> bool {
+    error.code() == Some(ErrorCode::LeaseNotFound)
+}
+
+fn explain(error: ClientError) -> ClientError {
+    error.if_unsupported("leases")
+}

@@ -1,0 +1,200 @@
+//! How a contender joins the queue of a lock, and waits for its turn. [`crate::lock`] states the
+//! invariants.
+
+use super::keys::check_key;
+use super::lease::KeptLease;
+use super::queue::{self, Queue};
+use super::watch::Watcher;
+use super::{Caller, Driver};
+use crate::{ClientError, LeaseState, TxnBuilder, WatchOptions};
+use beachdb_base::batch::BatchError;
+use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn};
+use beachdb_base::{LeaseId, Nanos, SequenceNumber};
+use beachdb_proto::{ErrorCode, Opcode, Response, text};
+use std::time::Duration;
+
+/// The key of a contender. It exists as long as the contender's lease.
+#[derive(Debug)]
+pub(crate) struct Place {
+    prefix: Vec<u8>,
+    key: Vec<u8>,
+    created: SequenceNumber,
+}
+
+impl Place {
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    pub const fn fence(&self) -> u64 {
+        self.created.0
+    }
+
+    /// A compare that holds while the key exists.
+    pub fn guard(&self) -> Compare {
+        let target = CompareTarget::Created(self.created);
+        Compare { start: self.key.clone(), end: None, target, is: CompareIs::Equal }
+    }
+
+    /// A transaction that succeeds while the key exists. With a `value`, it also sets the key.
+    pub fn guarded(&self, value: Option<&[u8]>) -> Txn {
+        let txn = TxnBuilder::new(()).compare(self.guard());
+        match value {
+            Some(value) => txn.update(&self.key, value).build(),
+            None => txn.build(),
+        }
+    }
+
+    pub fn lost(&self) -> ClientError {
+        ClientError::Lost { key: text::quote(&self.key) }
+    }
+}
+
+impl<D: Driver> Caller<D> {
+    /// Joins the queue for the lock `name`. The contender's key gets `value`.
+    pub async fn contend(
+        &mut self,
+        name: &[u8],
+        value: &[u8],
+        ttl: Duration,
+    ) -> Result<(KeptLease<D>, Place), ClientError> {
+        if name.is_empty() {
+            return Err(BatchError::EmptyKey.into());
+        }
+        let prefix = queue::prefix(name);
+        check_key(&queue::key(&prefix, LeaseId(u64::MAX)))?;
+
+        let mut caller = self.as_one_call(Duration::ZERO);
+        loop {
+            // Create a key that disappears with this process. The condition makes a retry safe.
+            let lease = caller.lease(ttl).await?;
+            let key = queue::key(&prefix, lease.id());
+            let txn = TxnBuilder::new(()).if_absent(&key).put_with_lease(&key, value, lease.id());
+            let txn = txn.or_else().get(&key).build();
+            let committed = caller.within(&mut lease.lineage()).commit_repeatedly(&txn).await;
+            let result = match committed {
+                Ok(result) => result,
+                Err(error) => {
+                    lease.abandon(caller.deadline()).await;
+                    return Err(error);
+                }
+            };
+
+            // The number that created the key is the place in the queue, and the fencing number.
+            let created = match &result.ops[..] {
+                [OpResult::Put] => result.seq,
+                [OpResult::Read { entries, .. }] => match &entries[..] {
+                    // A try whose reply was lost has created the key.
+                    [own] if own.lease == lease.id() => own.created,
+                    // The key is another client's data. The next lease has another id.
+                    _ => continue,
+                },
+                _ => return Err(caller.unexpected(Opcode::Txn, &Response::Txn(result))),
+            };
+            return Ok((lease, Place { prefix, key, created }));
+        }
+    }
+
+    /// Waits until all earlier contenders have left. An outage does not end the wait.
+    pub async fn acquire(
+        &mut self,
+        lease: &KeptLease<D>,
+        place: &Place,
+    ) -> Result<(), ClientError> {
+        while !self.wait_for_turn(lease, place, Nanos::MAX).await? {}
+        Ok(())
+    }
+
+    /// Like [`Self::acquire`], but leaves the queue after `wait`. Otherwise it returns the lease.
+    pub async fn try_acquire(
+        &mut self,
+        lease: KeptLease<D>,
+        place: &Place,
+        wait: Duration,
+    ) -> Result<Option<KeptLease<D>>, ClientError> {
+        let end = self.after(wait);
+        let mut caller = self.as_one_call(wait);
+        match caller.wait_for_turn(&lease, place, end).await {
+            Ok(true) => Ok(Some(lease)),
+            outcome => {
+                lease.abandon(caller.deadline()).await;
+                outcome.map(|_| None)
+            }
+        }
+    }
+
+    /// Joins the queue, and waits at most `wait` for the lock.
+    pub async fn try_lock(
+        &mut self,
+        name: &[u8],
+        value: &[u8],
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Option<(KeptLease<D>, Place)>, ClientError> {
+        let mut caller = self.as_one_call(wait);
+        let (lease, place) = caller.contend(name, value, ttl).await?;
+        Ok(caller.try_acquire(lease, &place, wait).await?.map(|lease| (lease, place)))
+    }
+
+    /// Returns whether the contender is first by the deadline.
+    async fn wait_for_turn(
+        &mut self,
+        lease: &KeptLease<D>,
+        place: &Place,
+        deadline: Nanos,
+    ) -> Result<bool, ClientError> {
+        loop {
+            let step = self.within(&mut lease.lineage()).check_turn(lease, place, deadline).await;
+            let is_late = self.left(deadline).is_zero();
+            match step {
+                Ok(is_first) if is_first || is_late => return Ok(is_first),
+                Ok(_) => {}
+                Err(error) if is_transient(&error) && !is_late => self.pause_after(&error).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Reads the queue, and returns whether the contender is first. If not, it waits for a reason
+    /// to read again.
+    async fn check_turn(
+        &mut self,
+        lease: &KeptLease<D>,
+        place: &Place,
+        deadline: Nanos,
+    ) -> Result<bool, ClientError> {
+        let queue = Queue::read(self, &place.prefix, true).await?;
+        let own = queue.find(&place.key, place.created).ok_or_else(|| place.lost())?;
+
+        // The oldest key holds the lock.
+        let Some(predecessor) = queue.predecessor(own) else {
+            // After an outage the lease may be about to expire. A renewal is on its way.
+            let time = self.left(deadline.max(self.deadline()).min(self.call_deadline));
+            return match lease.wait_while(LeaseState::InDoubt, time).await {
+                LeaseState::Held => Ok(true),
+                LeaseState::InDoubt => lease.renewal_error().map_or(Ok(false), Err),
+                LeaseState::Ended => Err(place.lost()),
+            };
+        };
+
+        // Watch only the predecessor, so that a release wakes one contender. The watch begins right
+        // after the read, and so misses nothing. The predecessor may leave without ever holding the
+        // lock, so the caller must read the queue again.
+        let options = WatchOptions::key(&predecessor.key).from(queue.seq.next());
+        let mut watcher = Watcher::start(self, options).await;
+        loop {
+            let time = self.left(deadline);
+            let has_ended = lease.state() == LeaseState::Ended;
+            if time.is_zero() || has_ended || !watcher.wait_at_most(self, time).await?.is_empty() {
+                return Ok(false);
+            }
+        }
+    }
+}
+
+/// Whether a wait continues after this error, with a new read of the queue.
+pub(super) fn is_transient(error: &ClientError) -> bool {
+    // A node that lags does not have the read snapshot of the first page yet.
+    error.safe_to_retry()
+        || matches!(error.code(), Some(ErrorCode::SnapshotTooOld | ErrorCode::SnapshotTooNew))
+}
