@@ -2,6 +2,8 @@
 //! find every key and value in them, know their users, and write on.
 
 mod closed;
+mod embedded;
+mod fleet;
 mod frames;
 mod imported;
 mod layout;

@@ -97,6 +97,7 @@ rm -r kept/member-3/damaged-*
 # An embedded database. The third run ends in the middle of its flush.
 "$BIN/embedded" kept/embedded >> said
 "$BIN/embedded" kept/embedded >> said
+cp -r --sparse=always kept/embedded kept/embedded-closed
 strace -f -o /dev/null -e inject=sync_file_range:signal=SIGKILL:when=1 "$BIN/embedded" kept/embedded >> said || true
 
 # One node with old versions, leases, roles, and an alarm. The first half is in tables, and the second half only in the log.
@@ -312,6 +313,15 @@ start kept/closed 7400; ready 7400
 ctl --user root --token-file root.token auth enable
 ctl --user root --token-file root.token put 'only in the log' yes
 stop_all
+
+# A node whose user has more than 1,024 login tokens, and the time of the first one.
+start kept/fleet 7400; ready 7400
+"$BIN/beachctl" user add root --admin > root.token
+ctl --user root --token-file root.token auth enable
+login="{\"name\": \"root\", \"password\": \"$(cat root.token)\"}"
+printf '%s %s\n' "$(date +%s)" "$(call auth/authenticate "$login" | grep -oP '"token":"\K[^"]+')" > kept/fleet.login
+for _ in $(seq 1100); do call auth/authenticate "$login" >> said; done
+crash 7400
 
 # A node that etcd's flag has forced into a new cluster. It was killed while it still had the flag.
 at=127.0.0.1:7400

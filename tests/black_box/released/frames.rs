@@ -1,9 +1,15 @@
-//! Frames that a released node has sent to a peer. Features 26 to 28 change only these frames.
+//! Frames that a released node has sent, for the formats that no data directory contains.
 
-use beachdb_base::{LogIndex, NodeId};
+use beachdb_base::batch::BatchRef;
+use beachdb_base::lease::LeaseChange;
+use beachdb_base::{ClusterUid, LogIndex, NodeId};
+use beachdb_proto::Response;
+use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::internal::{
-    FEATURE_DIGESTS, FEATURE_NOTICES, FEATURE_STRAIN, Notice, Pulse, Strain,
+    ClusterIdentity, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_NOTICES, FEATURE_STRAIN,
+    FEATURE_TIMEOUTS, Notice, Pulse, Strain,
 };
+use beachdb_proto::peer::{self, PeerFrame, PeerMessage};
 
 fn from_hex(rows: &str) -> Vec<u8> {
     let digits: String = rows.lines().collect();
@@ -37,4 +43,44 @@ fn released_pulse_keeps_its_digest_and_strain() {
     let mut encoded = Vec::new();
     pulse.encode(&mut encoded).unwrap();
     assert_eq!(encoded, frame);
+}
+
+#[test]
+fn released_pulse_keeps_its_timeout_and_idle_flag() {
+    assert_eq!((FEATURE_TIMEOUTS, FEATURE_IDLE), (1 << 30, 1 << 31));
+    let frame = from_hex(include_str!("../../released/0.5.0/pulse.hex"));
+    let pulse = Pulse::decode(&frame).expect("a pulse");
+    assert_eq!((pulse.election_timeout_ns, pulse.is_idle), (Some(1_000_000_000), true));
+}
+
+#[test]
+fn released_hello_keeps_its_identity() {
+    let bytes = from_hex(include_str!("../../released/0.5.0/hello.hex"));
+    let Ok(Decoded::Frame { header, body, .. }) = frame::decode(&bytes, CrcPolicy::Required) else {
+        panic!("a frame");
+    };
+    let Ok(Response::Hello(mut hello)) = Response::decode(&header, &body.to_vec().into()) else {
+        panic!("a reply to HELLO");
+    };
+    let identity = ClusterIdentity::take_from(&mut hello).expect("an identity");
+    assert_eq!((identity.uid, identity.marks.len()), (ClusterUid(0xf600_9b6d_dc9c_4f58), 3));
+    assert_eq!(hello.server, "beachd 0.5.0");
+}
+
+fn raft_message(rows: &str) -> PeerMessage {
+    let Ok(PeerFrame::Raft(_, message)) = peer::decode(from_hex(rows).into()) else {
+        panic!("a message of Raft");
+    };
+    message
+}
+
+#[test]
+fn released_announcement_and_renewal_keep_their_marks() {
+    let append = raft_message(include_str!("../../released/0.5.0/announcement.hex"));
+    assert!(matches!(append, PeerMessage::Append { round: 0, entries, .. } if entries.is_empty()));
+
+    let proposal = raft_message(include_str!("../../released/0.5.0/renewal.hex"));
+    let PeerMessage::Propose { batches, .. } = proposal else { panic!("{proposal:?}") };
+    let change = BatchRef::parse(&batches[0]).unwrap().lease();
+    assert!(matches!(change, Some(LeaseChange::Clock { now_ms: 2, .. })), "{change:?}");
 }
