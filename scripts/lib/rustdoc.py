@@ -51,6 +51,7 @@ def document(sources: Path, build: list[str], work: Path) -> dict[str, Json]:
         target = libraries[package["id"]]["target"]
         command = ["rustdoc", target["src_path"], f"--crate-name={target['name']}", f"--edition={target['edition']}", f"--out-dir={work}"]
         command += JSON_FLAGS
+        command += [f'--cfg=feature="{feature}"' for feature in libraries[package["id"]]["features"]]
         command += [f"-Ldependency={directory}" for directory in directories]
         for dependency in dependencies[package["id"]]:
             if any(use["kind"] is None for use in dependency["dep_kinds"]):
