@@ -16,8 +16,14 @@ const BOTH_TOOLS: [Tools; 2] = [Tools::Native, Tools::Kubeadm];
 /// Runs the tasks on five machines. No rule may break, and all `expected` events must happen.
 #[track_caller]
 fn check(tasks: &[Task], expected: &[&str]) {
+    check_seed(1, tasks, expected);
+}
+
+/// The same for events that depend on the operator's random choices.
+#[track_caller]
+fn check_seed(seed: u64, tasks: &[Task], expected: &[&str]) {
     let plan = tasks.iter().map(|task| TimedFault { at_ms: 0, fault: Fault::Task(*task) });
-    let options = RunOptions { seed: 1, nodes: 5, minutes: 0.01, begin: Begin::Operator };
+    let options = RunOptions { seed, nodes: 5, minutes: 0.01, begin: Begin::Operator };
     let report = run(&options, Some(plan.collect()), false);
 
     assert_eq!(report.violation, None, "{tasks:?}");
@@ -122,7 +128,9 @@ fn restores_make_one_cluster_each() {
     for how in [Restore::OnOne, Restore::OnEach, Restore::WithoutOthers, Restore::ThenRecover] {
         let restore = |age| Task::Restore { age, voters: 3, how };
         let tasks = [found(Tools::Kubeadm), restore(0), Task::BackUp, restore(1)];
-        check(
+        // With this seed, the first restore has a correct clock, so its backup stays usable.
+        check_seed(
+            2,
             &tasks,
             &[restores::RESTORED_AGAIN, restores::RESTORED_OLDER, rules::REFUSED_RESTORED],
         );
@@ -133,7 +141,8 @@ fn restores_make_one_cluster_each() {
 #[test]
 fn seeds_make_one_cluster() {
     let restore = Task::Restore { age: 0, voters: 3, how: Restore::AsSeeds };
-    check(&[found(Tools::Init), restore], &[seeds::INITIALIZED, seeds::IMPORTED]);
+    // With this seed, the backup is a file. A checkpoint cannot be imported.
+    check_seed(2, &[found(Tools::Init), restore], &[seeds::INITIALIZED, seeds::IMPORTED]);
 }
 
 /// Guarantee: B15
