@@ -111,9 +111,8 @@ impl Contender {
         client: &mut Client,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        let Self { lease, place } = self;
-        let lease = block_on(client.core.try_acquire(lease.0, &place, wait))?;
-        Ok(lease.map(|lease| Lock(Self::new((lease, place)))))
+        let is_first = block_on(client.core.try_acquire(&self.lease.0, &self.place, wait))?;
+        Ok(is_first.then_some(Lock(self)))
     }
 }
 

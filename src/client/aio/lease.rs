@@ -96,7 +96,7 @@ impl Lease {
     /// is no longer renewed, so it expires. If the future is dropped, the revocation continues.
     pub async fn revoke(self) -> Result<(), ClientError> {
         let driver = self.0.driver().clone();
-        Call::detached(&driver, self.0.revoke()).await
+        Call::detached(&driver, async move { self.0.revoke().await }).await
     }
 
     /// Stops the renewals without a revocation. The lease expires, unless a client continues it

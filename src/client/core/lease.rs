@@ -92,7 +92,8 @@ impl<D: Driver> Caller<D> {
     }
 }
 
-/// A lease that its keeper renews. A drop revokes it.
+/// A lease that its keeper renews. A drop revokes it. Once the renewals have stopped, it must only
+/// be dropped.
 pub(crate) struct KeptLease<D: Driver> {
     keeper: Arc<Keeper<D>>,
     slot: Slot,
@@ -146,7 +147,7 @@ impl<D: Driver> KeptLease<D> {
     }
 
     /// Ends the lease, unless it has ended before.
-    pub async fn revoke(self) -> Result<(), ClientError> {
+    pub async fn revoke(&self) -> Result<(), ClientError> {
         self.keeper.remove(self.slot);
         match self.keeper.revoke(self.id, self.timeout).await {
             Err(error) if is_not_found(&error) => Ok(()),
@@ -155,14 +156,21 @@ impl<D: Driver> KeptLease<D> {
     }
 
     /// Stops the renewals without a revocation.
-    pub fn detach(self) -> LeaseId {
+    pub fn detach(&self) -> LeaseId {
         self.keeper.remove(self.slot);
         self.id
     }
 
+    /// Stops the renewals, and leaves the revocation to the driver.
+    pub fn give_up(&self) {
+        if let Some(revoke) = self.release() {
+            self.driver().clean_up(revoke);
+        }
+    }
+
     /// Like a drop, but it waits for the revocation until `deadline`. The revocation continues
     /// after that, so that the next contender need not wait for the TTL.
-    pub(super) async fn abandon(self, deadline: Nanos) {
+    pub(super) async fn abandon(&self, deadline: Nanos) {
         let Some(revoke) = self.release() else { return };
         let has_ended = Arc::new(Signal::default());
         let (ended, signal) = (has_ended.listen(), Arc::clone(&has_ended));
@@ -194,9 +202,7 @@ impl<D: Driver> KeptLease<D> {
 
 impl<D: Driver> Drop for KeptLease<D> {
     fn drop(&mut self) {
-        if let Some(revoke) = self.release() {
-            self.driver().clean_up(revoke);
-        }
+        self.give_up();
     }
 }
 

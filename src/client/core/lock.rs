@@ -105,22 +105,20 @@ impl<D: Driver> Caller<D> {
         Ok(())
     }
 
-    /// Like [`Self::acquire`], but leaves the queue after `wait`. Otherwise it returns the lease.
+    /// Like [`Self::acquire`], but leaves the queue and returns `false` after `wait`.
     pub async fn try_acquire(
         &mut self,
-        lease: KeptLease<D>,
+        lease: &KeptLease<D>,
         place: &Place,
         wait: Duration,
-    ) -> Result<Option<KeptLease<D>>, ClientError> {
+    ) -> Result<bool, ClientError> {
         let end = self.after(wait);
         let mut caller = self.as_one_call(wait);
-        match caller.wait_for_turn(&lease, place, end).await {
-            Ok(true) => Ok(Some(lease)),
-            outcome => {
-                lease.abandon(caller.deadline()).await;
-                outcome.map(|_| None)
-            }
+        let outcome = caller.wait_for_turn(lease, place, end).await;
+        if outcome != Ok(true) {
+            lease.abandon(caller.deadline()).await;
         }
+        outcome
     }
 
     /// Joins the queue, and waits at most `wait` for the lock.
@@ -133,7 +131,7 @@ impl<D: Driver> Caller<D> {
     ) -> Result<Option<(KeptLease<D>, Place)>, ClientError> {
         let mut caller = self.as_one_call(wait);
         let (lease, place) = caller.contend(name, value, ttl).await?;
-        Ok(caller.try_acquire(lease, &place, wait).await?.map(|lease| (lease, place)))
+        Ok(caller.try_acquire(&lease, &place, wait).await?.then_some((lease, place)))
     }
 
     /// Returns whether the contender is first by the deadline.
