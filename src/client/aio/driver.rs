@@ -9,7 +9,7 @@ use crate::ClientOptions;
 use crate::core::call::Attempt;
 use crate::core::connect::Subject;
 use crate::core::connection::Broken;
-use crate::core::deadline::{TRIES_MIN, connect_deadline, with_grace};
+use crate::core::deadline::{attempt_time, connect_deadline, handshake_deadline};
 use crate::core::{Addresses, Caller, Driver};
 use beachdb_base::Nanos;
 use std::io;
@@ -60,10 +60,10 @@ impl Driver for Tasks {
         let socket = socket.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         let socket = socket.map_err(|e| Broken::of_connect(&e))?;
 
-        let limit = with_grace(connect_deadline(self.now(), options, deadline).min(deadline));
+        let limit = handshake_deadline(self.now(), options, deadline);
         match self.until(limit, Stream::open(socket, endpoint, options.tls.as_ref())).await {
             Some(Ok(stream)) => {
-                Ok(SharedWire::start(&self.runtime, stream, usual_attempt(options)))
+                Ok(SharedWire::start(&self.runtime, stream, attempt_time(options.timeout)))
             }
             Some(Err(e)) => Err(Broken::Io(e.to_string())),
             None => Err(Broken::Silent("the TLS handshake timed out".into())),
@@ -101,7 +101,7 @@ impl Driver for Tasks {
 
     /// A short attempt shows nothing about the node, so it must not move the other callers.
     fn timed_out(caller: &mut Caller<Self>, time: Duration) {
-        if time < usual_attempt(&caller.options) / 2 {
+        if time < attempt_time(caller.options.timeout) / 2 {
             caller.seen_move = 0;
         }
     }
@@ -116,8 +116,4 @@ impl Driver for Tasks {
             None => caller.search(subject, deadline).await,
         }
     }
-}
-
-fn usual_attempt(options: &ClientOptions) -> Duration {
-    options.timeout / TRIES_MIN
 }

@@ -4,7 +4,7 @@ use super::socket::Socket;
 use super::{CLOCK, left};
 use crate::ClientOptions;
 use crate::core::connection::{Broken, Unanswered};
-use crate::core::deadline::{Limits, connect_deadline, with_grace};
+use crate::core::deadline::{Limits, connect_deadline, handshake_deadline, with_grace};
 use crate::core::inbox::Inbox;
 use crate::core::{Health, Wire};
 use beachdb_base::Nanos;
@@ -40,7 +40,7 @@ impl BlockingWire {
             TcpStream::connect_timeout(&address, time).map_err(|e| Broken::of_connect(&e))?;
         stream.set_nodelay(true).map_err(|e| Broken::Io(format!("TCP_NODELAY: {e}")))?;
 
-        let limit = with_grace(connect_deadline(CLOCK.now(), options, deadline).min(deadline));
+        let limit = handshake_deadline(CLOCK.now(), options, deadline);
         let timeout = left(&CLOCK, limit);
         let socket = Socket::open(stream, endpoint, options.tls.as_ref(), &CLOCK, limit)
             .map_err(|e| describe("", &e, timeout))?;

@@ -60,6 +60,16 @@ pub(crate) fn connect_deadline(now: Nanos, options: &ClientOptions, deadline: Na
     after(now, options.connect_timeout).min(deadline).max(now.plus(1_000_000))
 }
 
+/// The end of a TLS handshake that begins `now`.
+pub(crate) fn handshake_deadline(now: Nanos, options: &ClientOptions, deadline: Nanos) -> Nanos {
+    with_grace(connect_deadline(now, options, deadline).min(deadline))
+}
+
+/// The time for one attempt of a call with this `timeout`.
+pub(crate) fn attempt_time(timeout: Duration) -> Duration {
+    timeout / TRIES_MIN
+}
+
 impl<D: Driver> Caller<D> {
     pub fn now(&self) -> Nanos {
         self.driver.now()
@@ -92,13 +102,13 @@ impl<D: Driver> Caller<D> {
 
     /// The deadline of an attempt that begins now. It leaves time for further attempts.
     pub fn try_deadline(&self, deadline: Nanos) -> Nanos {
-        self.after(self.timeout / TRIES_MIN).min(deadline)
+        self.after(attempt_time(self.timeout)).min(deadline)
     }
 
     /// Like [`Self::try_deadline`], but for a write. The client cannot see whether a large write is
     /// still on its way, so its retry gets all the remaining time.
     pub fn write_deadline(&self, bytes: usize, deadline: Nanos) -> Nanos {
-        let has_used_an_attempt = self.left(deadline) <= self.timeout - self.timeout / TRIES_MIN;
+        let has_used_an_attempt = self.left(deadline) <= self.timeout - attempt_time(self.timeout);
         if bytes >= LARGE_WRITE_BYTES && has_used_an_attempt {
             return deadline;
         }
