@@ -129,6 +129,19 @@ fn cluster_without_a_leader_keeps_only_the_clients_that_it_has_served() {
 }
 
 #[test]
+fn only_a_siblings_other_cluster_ends_an_unused_connection() {
+    for (first, retries) in [(Leaderless(FOREIGN), 0), (Leaderless(OURS), 1)] {
+        let hosts = [first, Node(OURS)].map(Host::new);
+        let mut client = client_of(hosts.iter().map(|host| &host.endpoint));
+        assert_eq!(cluster_of(&mut client.sibling()), Ok(OURS));
+
+        // A retry shows that the client has still asked the first node.
+        assert_eq!(cluster_of(&mut client), Ok(OURS));
+        assert_eq!(client.retries(), retries, "{first:?}");
+    }
+}
+
+#[test]
 fn unrelated_cluster_needs_every_endpoint() {
     let (hosts, mut client) = two_nodes(Node(OURS));
     hosts[0].run(Node(FOREIGN));
