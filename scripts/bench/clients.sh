@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# clients.sh: measures the puts and gets of 64 tasks with the async client and with etcd-client, on the same three nodes.
+# clients.sh: compares the async client with etcd-client, with 64 tasks on the same three nodes.
 #
 #   cargo build --release && bash scripts/bench/clients.sh
 #

@@ -75,7 +75,7 @@ impl<D: Driver> Caller<D> {
         }
     }
 
-    /// Like [`Self::call`], for a write whose second copy does no harm. So it also retries if the
+    /// Sends a write that is safe to apply twice. Unlike [`Self::call`], it also retries if the
     /// outcome is unknown. If a try was lost and a later one fails, `settles` may turn this error
     /// into the answer. Otherwise the error is [`ClientError::Unknown`].
     pub(super) async fn call_repeatedly(

@@ -90,7 +90,7 @@ impl<D: Driver> Caller<D> {
         Within { successes_before: self.successes, caller: self, lineage }
     }
 
-    /// Like [`Self::within`], for the rest of this caller's life.
+    /// Makes all later requests of this caller fail outside `lineage`.
     #[cfg(feature = "tokio")]
     pub fn stay_in(&mut self, lineage: Option<Lineage>) {
         self.required.extend(lineage);

@@ -1,4 +1,4 @@
-//! Frames that a released node has sent, for the formats that no data directory contains.
+//! Frames that a released node has sent. No data directory contains these formats.
 
 use beachdb_base::batch::BatchRef;
 use beachdb_base::lease::LeaseChange;
