@@ -69,7 +69,18 @@ impl Input {
         self.bytes.len()
     }
 
+    /// The buffer grows as bytes arrive, and never beyond the end of an incomplete gRPC message.
     pub fn extend(&mut self, data: &[u8]) {
+        let len = self.bytes.len() + data.len();
+        if len > self.bytes.capacity()
+            && let Some(&[0, a, b, c, d]) = self.bytes.first_chunk()
+            && let end = PREFIX_BYTES + u32::from_be_bytes([a, b, c, d]) as usize
+            && (len..2 * len).contains(&end)
+        {
+            let mut whole = BytesMut::with_capacity(end);
+            whole.extend_from_slice(&self.bytes);
+            self.bytes = whole;
+        }
         self.bytes.extend_from_slice(data);
     }
 
@@ -284,6 +295,19 @@ pub(crate) fn error_json(status: &Status, in_stream: bool) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Guarantee: M5
+    #[test]
+    fn buffer_grows_with_the_received_bytes_up_to_the_end_of_the_message() {
+        let len = (256 << 10) + 30;
+        let message = [&[0][..], &(len as u32).to_be_bytes(), &vec![7; len]].concat();
+        let mut input = Input::default();
+        for piece in message.chunks(16 << 10) {
+            input.extend(piece);
+            assert!(input.bytes.capacity() <= message.len().min(2 * input.len()));
+        }
+        assert_eq!(input.bytes, message);
+    }
 
     #[test]
     fn nested_list_that_overruns_its_parent_is_malformed() {
