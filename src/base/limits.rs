@@ -417,6 +417,14 @@ impl RequestMemory {
         (self.input_bytes / 8 * 5).max(self.queued_bytes.saturating_mul(2))
     }
 
+    /// The memory for incomplete large requests. With little memory, the rest of `input_bytes` only
+    /// gives the largest request room.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admitted_input_bytes(&self) -> usize {
+        self.input_bytes.min(self.queued_bytes.saturating_mul(MAX_INPUT_BYTES / MAX_QUEUED_BYTES))
+    }
+
     /// The memory for replies against which large reads are admitted. With little memory, the rest
     /// of `output_bytes` only gives the longest reply room.
     #[doc(hidden)]

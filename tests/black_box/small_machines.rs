@@ -2,14 +2,17 @@
 
 use beachdb::base::batch::WriteBatch;
 use beachdb::base::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
-use beachdb::proto::Response;
+use beachdb::proto::{Effect, ErrorCode, Opcode, Request, Response};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::path::Path;
 use testkit::cgroup::MemoryCgroup;
 use testkit::cluster::{Cluster, Place};
 use testkit::gateway::{Http, b64};
 use testkit::small_disk::SmallDisk;
-use testkit::{Daemon, batch_of, beachctl, metric, or_skip, program, wait_until};
+use testkit::{
+    Daemon, batch_of, batch_ref, beachctl, frame_of, metric, or_skip, program, wait_until,
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -56,6 +59,85 @@ fn files_grow_with_the_data() {
 
     rewrite(&daemon, 10, || ());
     wait_until("the reserve has room for a flush and a compaction", || reserve() > 40 * MIB);
+}
+
+fn write_frame(batch: &WriteBatch) -> Vec<u8> {
+    frame_of(&Request::Write { opcode: Opcode::Write, batch: batch_ref(batch) }, 1)
+}
+
+/// Waits until a node with 128 MiB has read these bytes of requests, and has dropped the excess.
+fn await_refusals_in_crowd(daemon: &Daemon, sent_bytes: usize) {
+    wait_until("the node has read the crowd", || {
+        metric(daemon, "beachd_wire_received_bytes_total") >= sent_bytes as f64
+    });
+    wait_until("the node holds at most 10 MiB", || {
+        metric(daemon, "beachd_input_held_bytes") <= (10 * MIB) as f64
+    });
+}
+
+/// Guarantee: M5
+#[test]
+fn small_node_refuses_a_part_of_many_incomplete_frames() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--memory", "128MiB", "--frame-timeout", "5m"]);
+    let frame = write_frame(&batch_of(&[(b"k", &vec![7; MIB as usize][..])]));
+    let (begun, rest) = frame.split_at(frame.len() - 1);
+    let mut crowd = [(); 24].map(|()| daemon.connect());
+    for wire in &mut crowd {
+        wire.send_raw(begun);
+    }
+    await_refusals_in_crowd(&daemon, crowd.len() * begun.len());
+
+    let mut written = 0;
+    for wire in &mut crowd {
+        wire.send_raw(rest);
+        match wire.reply().response {
+            Response::Written { .. } => written += 1,
+            Response::Error(e) if (e.code, e.effect) == (ErrorCode::Busy, Effect::NotApplied) => {}
+            other => panic!("{other:?}"),
+        }
+    }
+    assert!((1..=10).contains(&written), "{written}");
+    crowd[0].put_patiently(b"k", &vec![8; MIB as usize]).written();
+}
+
+/// Guarantee: M5
+#[test]
+fn small_node_refuses_a_part_of_many_incomplete_calls() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--memory", "128MiB"]);
+    let body = json!({"key": b64("k"), "value": b64(&"v".repeat(750_000))}).to_string();
+    let call = format!("POST /v3/kv/put HTTP/1.1\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let (begun, rest) = call.split_at(call.len() - 1);
+    let mut crowd = [(); 24].map(|()| Http::connect(daemon.listen));
+    for http in &mut crowd {
+        http.send(begun);
+    }
+    await_refusals_in_crowd(&daemon, crowd.len() * begun.len());
+
+    let statuses = crowd.map(|mut http| {
+        http.send(rest);
+        http.response().0
+    });
+    assert_eq!(BTreeSet::from(statuses), BTreeSet::from([200, 429]));
+}
+
+/// Guarantee: M5
+#[test]
+fn one_stalled_request_causes_no_refusal_on_a_small_node() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--memory", "128MiB", "--frame-timeout", "5m"]);
+    let frame = write_frame(&largest_batch(0));
+    let (begun, rest) = frame.split_at(frame.len() - 1);
+    let mut stalled = daemon.connect();
+    stalled.send_raw(begun);
+    wait_until("it is held", || metric(&daemon, "beachd_input_held_bytes") >= begun.len() as f64);
+
+    daemon.connect().put_patiently(b"k", &vec![7; 4 * MIB as usize]).written();
+    Http::connect(daemon.listen).put("k", &"v".repeat(2 * MIB as usize));
+    stalled.send_raw(rest);
+    stalled.reply();
+    assert_eq!(metric(&daemon, "beachd_skipped_frames_total"), 0.0);
 }
 
 #[test]

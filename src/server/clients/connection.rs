@@ -696,13 +696,18 @@ impl Connection {
         Patience::Told
     }
 
+    /// Whether it waits for the rest of a large frame.
+    pub(crate) const fn can_skip_frame(&self) -> bool {
+        // Only a binary frame announces its length.
+        self.input.is_starved() && self.input.need() >= SKIP_FROM_BYTES
+    }
+
     /// Drops a large incomplete frame, because all connections together hold too much input. The
     /// frame gets `BUSY` with `retry_after_ms` now, and its other bytes are skipped as they arrive.
     /// Returns false if there is no such frame.
     pub fn skip_partial_frame(&mut self, now: Nanos, retry_after_ms: u32) -> bool {
-        // Only a binary frame announces its length.
-        let is_large = self.input.is_starved() && self.input.need() >= SKIP_FROM_BYTES;
-        let Some(head) = self.input.pending().first_chunk().filter(|_| is_large) else {
+        let Some(head) = self.input.pending().first_chunk().filter(|_| self.can_skip_frame())
+        else {
             return false;
         };
         let header = frame::parse_header(head);

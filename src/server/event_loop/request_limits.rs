@@ -48,12 +48,15 @@ pub(super) struct RequestLimits {
     /// How fast clients send the rest of half-received requests.
     input_rate: ServiceRate,
     next_search: Nanos,
+    /// The bytes that were read since the large requests were last counted.
+    uncounted_bytes: usize,
 }
 
 impl RequestLimits {
     /// A connection has read this many bytes.
     pub fn note_input(&mut self, bytes: usize) {
         self.input_rate.served(bytes);
+        self.uncounted_bytes = self.uncounted_bytes.saturating_add(bytes);
     }
 
     /// A connection has begun to use HTTP/2.
@@ -67,30 +70,22 @@ impl RequestLimits {
 
     /// Refuses incomplete requests until there is room for the others.
     pub fn limit_input(&mut self, cx: &mut Context, clients: &mut Clients) {
+        if !beachdb_base::planted!(InputIsUnbounded) {
+            self.limit_all_input(cx, clients);
+            self.limit_large_requests(cx, clients);
+        }
+    }
+
+    fn limit_all_input(&mut self, cx: &mut Context, clients: &mut Clients) {
         let limit = cx.input_limit();
         let for_large = limit - limit / RESERVED_FRACTION;
-        if clients.input_bytes() <= for_large
-            || cx.now < self.next_search
-            || beachdb_base::planted!(InputIsUnbounded)
-        {
+        if clients.input_bytes() <= for_large || cx.now < self.next_search {
             return;
         }
 
         // A large request is refused alone. The reserve remains for small ones.
         let requests = list_incomplete(cx.now, clients);
-        for &Incomplete { key, call, .. } in &requests {
-            if clients.input_bytes() <= for_large {
-                return;
-            }
-            let retry_after_ms = self.input_rate.retry_after_ms(0, clients.input_bytes());
-            let connection = &mut clients[key].connection;
-            if let Some(call) = call {
-                connection.refuse_call(call);
-            } else if !connection.skip_partial_frame(cx.now, retry_after_ms) {
-                continue;
-            }
-            note_skipped(cx, clients, key);
-        }
+        self.refuse_large(cx, clients, &requests, for_large);
 
         // A short frame or a line of text cannot be skipped, so its connection must end. A client
         // that is still sending a small request is spared.
@@ -105,6 +100,47 @@ impl RequestLimits {
         }
         if (for_large + 1..=limit).contains(&clients.input_bytes()) {
             self.next_search = cx.now.plus(LOOK_AGAIN_NS);
+        }
+    }
+
+    /// The limit on all input has room for the largest request, so a small node cannot afford to
+    /// fill it. All other large requests therefore share a lower limit. Open calls, watches, and
+    /// downloads do not count against that one.
+    fn limit_large_requests(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let limit = cx.limits.memory.admitted_input_bytes();
+        if clients.input_bytes() <= limit || self.uncounted_bytes < limit / RESERVED_FRACTION {
+            return;
+        }
+
+        self.uncounted_bytes = 0;
+        let mut requests = list_incomplete(cx.now, clients);
+        requests.retain(|it| it.call.is_some() || clients[it.key].connection.can_skip_frame());
+        let sizes = requests.iter().map(|request| request.bytes);
+        let beside_largest = sizes.clone().sum::<usize>() - sizes.max().unwrap_or(0);
+        let excess = beside_largest.saturating_sub(limit);
+        self.refuse_large(cx, clients, &requests, clients.input_bytes() - excess);
+    }
+
+    /// Refuses large ones of these requests in their order, until all input fits in `limit`.
+    fn refuse_large(
+        &self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        requests: &[Incomplete],
+        limit: usize,
+    ) {
+        for &Incomplete { key, call, .. } in requests {
+            if clients.input_bytes() <= limit {
+                return;
+            }
+            let retry_after_ms = self.input_rate.retry_after_ms(0, clients.input_bytes());
+            let connection = &mut clients[key].connection;
+            if let Some(call) = call {
+                connection.refuse_call(call);
+            } else if !connection.skip_partial_frame(cx.now, retry_after_ms) {
+                continue;
+            }
+            note_skipped(cx, clients, key);
         }
     }
 
