@@ -60,15 +60,31 @@ impl CachingAllocator {
 /// precedence.
 pub fn release_large_blocks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    for (variable, parameter, bytes) in [
-        ("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, 1 << 20),
+    {
+        set_default("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, 1 << 20);
         // With the default of 128 KiB, the heap would shrink and grow with every batch of requests.
-        ("MALLOC_TRIM_THRESHOLD_", libc::M_TRIM_THRESHOLD, 4 << 20),
-    ] {
-        if std::env::var_os(variable).is_none() {
-            // SAFETY: the call has no preconditions. If it fails, the default stays.
-            unsafe { libc::mallopt(parameter, bytes) };
-        }
+        set_default("MALLOC_TRIM_THRESHOLD_", libc::M_TRIM_THRESHOLD, 4 << 20);
+    }
+}
+
+/// Makes glibc keep less free memory, at some cost in speed: all threads share one arena, and
+/// freed blocks of 128 KiB or more return to the system. Call it before most threads start.
+#[doc(hidden)]
+pub fn keep_heap_small() {
+    release_large_blocks();
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        set_default("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, 128 << 10);
+        set_default("MALLOC_ARENA_MAX", libc::M_ARENA_MAX, 1);
+    }
+}
+
+/// Sets a parameter of glibc's allocator, unless the environment has its `variable`.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn set_default(variable: &str, parameter: libc::c_int, value: libc::c_int) {
+    if std::env::var_os(variable).is_none() {
+        // SAFETY: the call has no preconditions. If it fails, the default stays.
+        unsafe { libc::mallopt(parameter, value) };
     }
 }
 

@@ -34,6 +34,8 @@ mod timer;
 mod turns;
 mod usage;
 
+#[doc(hidden)]
+pub use allocator::keep_heap_small;
 pub use allocator::{CachingAllocator, release_large_blocks};
 pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
