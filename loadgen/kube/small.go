@@ -20,7 +20,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-var beachctl = flag.String("beachctl", "beachctl", "small: the program for backups and changes of members")
+var (
+	beachctl        = flag.String("beachctl", "beachctl", "small: the program for backups and changes of members")
+	overloadClients = flag.Int("overload-clients", 200, "small: clients in the overload")
+	overloadKiB     = flag.Int("overload-kib", 256, "small: size of their values")
+)
 
 func small() {
 	all := newMembers()
@@ -113,7 +117,7 @@ func replace(all *members, m *member) {
 // overload sends more large lists and writes than the members can serve. A client may wait, or get
 // a refusal. Any other error ends the program.
 func (c cluster) overload(phase string) {
-	const clients, valueBytes = 200, 256 << 10
+	clients, value := *overloadClients, strings.Repeat("v", *overloadKiB<<10)
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Duration(*seconds*float64(time.Second)))
 	defer cancel()
 	served, refused := make([]float64, clients), make([]float64, clients)
@@ -123,7 +127,7 @@ func (c cluster) overload(phase string) {
 		for ctx.Err() == nil {
 			var err error
 			if i%2 == 0 {
-				_, err = client.Put(ctx, "/overload/"+c.pods.key(i), strings.Repeat("v", valueBytes))
+				_, err = client.Put(ctx, "/overload/"+c.pods.key(i), value)
 			} else {
 				_, err = client.Get(ctx, c.pods.prefix, clientv3.WithPrefix(), clientv3.WithLimit(500))
 			}
