@@ -62,6 +62,14 @@ impl Reserve {
         self.added = 0;
     }
 
+    /// Restores the usual size, because the added space is no longer needed. A shortage that only
+    /// this space has caused ends without the additional eighth.
+    #[doc(hidden)]
+    pub fn cancel_added(&mut self) {
+        self.added = 0;
+        self.is_low &= self.free_bytes.is_some_and(|free| free < self.bytes);
+    }
+
     /// Whether only deletes should be accepted.
     #[must_use]
     pub const fn is_low(&self) -> bool {

@@ -7,6 +7,7 @@ use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_SCAN_ENTRIES;
 use beachdb_base::txn::{OpResult, Txn, TxnOp};
 use beachdb_env::Lane;
+use beachdb_raft::message::Body;
 
 /// Anything less than this is low. It is more than the log can give up.
 pub fn with_reserve(config: &mut NodeConfig) {
@@ -253,6 +254,36 @@ fn full_follower_needs_no_snapshot_after_a_restart() {
     let applied = cluster.node(leader).applied();
     cluster.restart(follower);
     cluster.run_until(10_000, |c| c.node(follower).applied() >= applied);
+}
+
+/// The follower has only a little more than its reserve, and must not need an eighth more to
+/// recover.
+#[test]
+fn follower_awaits_room_only_for_the_entry_of_the_present_leader() {
+    let (mut cluster, old) = Cluster::with_leader(3, |config| config.reserve_bytes = 12 << 20);
+    let small = cluster.another(old);
+    cluster.put(old, "a", "1");
+    cluster.pass(2_000);
+    cluster.shrink_disk(small, (12 << 20) + (256 << 10));
+    cluster.pass(2_000);
+    assert!(!is_read_only(&cluster, small));
+
+    cluster.intercept(|m| matches!(&m.body, Body::Append(append) if !append.entries.is_empty()));
+    cluster.send_put(old, "large", &"x".repeat(7 << 20));
+    cluster.settle();
+    let appends = cluster.intercept(|_| false);
+    let append = appends.into_iter().find(|m| m.to.node.0 == small).expect("it was sent");
+    cluster.cut_off(old);
+    cluster.deliver(append.clone());
+    cluster.run_until(100, |c| is_read_only(c, small));
+
+    cluster.elect_without(old);
+    cluster.run_until(2_000, |c| !is_read_only(c, small));
+    cluster.deliver(append);
+    for _ in 0..200 {
+        cluster.pass(10);
+        assert!(!is_read_only(&cluster, small), "the append of a deposed leader");
+    }
 }
 
 /// The history floor cannot pass the last write.

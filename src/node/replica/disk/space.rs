@@ -389,7 +389,7 @@ impl Space {
                 || core.log.term(index) == Some(entry_term)
         };
         if self.awaited.take_if(is_over).is_some() {
-            self.reserve.forget_added();
+            self.reserve.cancel_added();
         }
         self.note_read_only(core, now);
         if now >= self.check_at() {
