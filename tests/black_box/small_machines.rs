@@ -66,12 +66,12 @@ fn write_frame(batch: &WriteBatch) -> Vec<u8> {
 }
 
 /// Waits until a node with 128 MiB has read these bytes of requests, and has dropped the excess.
-fn await_refusals_in_crowd(daemon: &Daemon, sent_bytes: usize) {
+fn await_refusals_in_crowd(daemon: &Daemon, sent_bytes: usize, kept_mib: u64) {
     wait_until("the node has read the crowd", || {
         metric(daemon, "beachd_wire_received_bytes_total") >= sent_bytes as f64
     });
-    wait_until("the node holds at most 10 MiB", || {
-        metric(daemon, "beachd_input_held_bytes") <= (10 * MIB) as f64
+    wait_until("the node has dropped the excess", || {
+        metric(daemon, "beachd_input_held_bytes") <= (kept_mib * MIB) as f64
     });
 }
 
@@ -86,7 +86,7 @@ fn small_node_refuses_a_part_of_many_incomplete_frames() {
     for wire in &mut crowd {
         wire.send_raw(begun);
     }
-    await_refusals_in_crowd(&daemon, crowd.len() * begun.len());
+    await_refusals_in_crowd(&daemon, crowd.len() * begun.len(), 10);
 
     let mut written = 0;
     for wire in &mut crowd {
@@ -113,7 +113,7 @@ fn small_node_refuses_a_part_of_many_incomplete_calls() {
     for http in &mut crowd {
         http.send(begun);
     }
-    await_refusals_in_crowd(&daemon, crowd.len() * begun.len());
+    await_refusals_in_crowd(&daemon, crowd.len() * begun.len(), 10);
 
     let statuses = crowd.map(|mut http| {
         http.send(rest);
@@ -124,7 +124,7 @@ fn small_node_refuses_a_part_of_many_incomplete_calls() {
 
 /// Guarantee: M5
 #[test]
-fn one_stalled_request_causes_no_refusal_on_a_small_node() {
+fn largest_request_causes_no_refusal_and_gets_none_on_a_small_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &["--memory", "128MiB", "--frame-timeout", "5m"]);
     let frame = write_frame(&largest_batch(0));
@@ -135,9 +135,20 @@ fn one_stalled_request_causes_no_refusal_on_a_small_node() {
 
     daemon.connect().put_patiently(b"k", &vec![7; 4 * MIB as usize]).written();
     Http::connect(daemon.listen).put("k", &"v".repeat(2 * MIB as usize));
-    stalled.send_raw(rest);
-    stalled.reply();
     assert_eq!(metric(&daemon, "beachd_skipped_frames_total"), 0.0);
+
+    // After this time it counts as stalled, and such requests are refused first.
+    testkit::let_time_pass(std::time::Duration::from_millis(250));
+    let received = metric(&daemon, "beachd_wire_received_bytes_total") as usize;
+    let part = &frame[..MIB as usize];
+    let mut crowd = [(); 12].map(|()| daemon.connect());
+    for wire in &mut crowd {
+        wire.send_raw(part);
+    }
+    await_refusals_in_crowd(&daemon, received + crowd.len() * part.len(), 12 + 9);
+    assert!(metric(&daemon, "beachd_input_held_bytes") >= begun.len() as f64);
+    stalled.send_raw(rest);
+    stalled.reply().written();
 }
 
 #[test]

@@ -115,9 +115,12 @@ impl RequestLimits {
         self.uncounted_bytes = 0;
         let mut requests = list_incomplete(cx.now, clients);
         requests.retain(|it| it.call.is_some() || clients[it.key].connection.can_skip_frame());
-        let sizes = requests.iter().map(|request| request.bytes);
-        let beside_largest = sizes.clone().sum::<usize>() - sizes.max().unwrap_or(0);
-        let excess = beside_largest.saturating_sub(limit);
+        let Some(largest) = (0..requests.len()).max_by_key(|at| requests[*at].bytes) else {
+            return;
+        };
+        requests.remove(largest);
+
+        let excess = requests.iter().map(|it| it.bytes).sum::<usize>().saturating_sub(limit);
         self.refuse_large(cx, clients, &requests, clients.input_bytes() - excess);
     }
 
