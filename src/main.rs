@@ -67,6 +67,7 @@ fn run() -> i32 {
     if let Err(e) = etcd_dir::check_start(&OsDisk::new(), &config) {
         return code(Err(e));
     }
+    server::fit_allocator(&config);
     let logging = match Logging::start_for(&config, Arc::new(OsClock::new())) {
         Ok(logging) => logging,
         Err(e) => return code(Err(format!("cannot start the log: {e}"))),

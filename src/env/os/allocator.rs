@@ -68,10 +68,9 @@ pub fn release_large_blocks() {
 }
 
 /// Makes glibc keep less free memory, at some cost in speed: all threads share one arena, and
-/// freed blocks of 128 KiB or more return to the system. Call it before most threads start.
+/// freed blocks of 128 KiB or more return to the system. Call it before any thread starts.
 #[doc(hidden)]
 pub fn keep_heap_small() {
-    release_large_blocks();
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
         set_default("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, 128 << 10);

@@ -13,7 +13,6 @@ use crate::offline::restore::RestoreArgs;
 use crate::settings::config::{Config, exposure, settings};
 use crate::settings::reload::Reloader;
 use crate::settings::sizes::{LEAST_MEMORY, Sizes};
-use beachdb_base::limits::MIN_REQUEST_MEMORY_BYTES;
 use beachdb_base::units::show_bytes;
 use beachdb_env::Env;
 use beachdb_node::Logins;
@@ -36,9 +35,6 @@ use system::{OsSystem, System};
 /// The process must end afterwards: helper threads may still be at work, and the data directory
 /// stays locked.
 pub fn run(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), ServerError> {
-    if reloader.config().get(&settings::REQUEST_MEMORY) < MIN_REQUEST_MEMORY_BYTES {
-        beachdb_env::os::keep_heap_small();
-    }
     let result = serve(reloader, restore);
     // The thread that writes the last lines ends with the process.
     log::logger().flush();

@@ -1,5 +1,7 @@
 //! The settings that the process requests from the kernel.
 
+use crate::settings::config::{Config, settings};
+use beachdb_base::limits::MIN_REQUEST_MEMORY_BYTES;
 use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
 use nix::sys::signal::{SIGPIPE, SIGXFSZ, SigSet};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -37,6 +39,14 @@ pub fn raise_descriptor_limit() -> u64 {
         log::warn!("start: cannot raise the limit of open files error={:?}", describe(e));
     }
     soft
+}
+
+/// Trades some speed for memory on a small node. Call it before any thread starts.
+#[doc(hidden)]
+pub fn fit_allocator(config: &Config) {
+    if config.get(&settings::REQUEST_MEMORY) < MIN_REQUEST_MEMORY_BYTES {
+        beachdb_env::os::keep_heap_small();
+    }
 }
 
 /// Makes new files unreadable for accounts outside the process's user and group, because they are
