@@ -86,7 +86,9 @@ func (r *resource) put(i int, start time.Time) {
 		response, err := txn.Commit()
 		switch {
 		case err != nil && ctx.Err() == nil:
-			failedWrites.Add(1)
+			if failedWrites.Add(1) == 1 {
+				log.Printf("the first failed write of this phase is retried: %v", err)
+			}
 			time.Sleep(100 * time.Millisecond)
 			continue
 		case err != nil:

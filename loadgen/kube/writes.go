@@ -15,7 +15,7 @@ import (
 // and the written bytes include the background work that follows.
 func measureWrites(phase string, resources []*resource, work func()) {
 	cpuBefore, bytesBefore := serverCPU(), procNumber("io", "write_bytes")
-	clientBefore, start := cpuOf(os.Getpid()), time.Now()
+	stopsBefore, clientBefore, start := stopCount.Load(), cpuOf(os.Getpid()), time.Now()
 	work()
 	took := time.Since(start)
 	for _, r := range resources {
@@ -28,9 +28,11 @@ func measureWrites(phase string, resources []*resource, work func()) {
 	bytes := procNumber("io", "write_bytes") - bytesBefore
 	report(phase, "writes_per_s", writes.count/took.Seconds())
 	report(phase, "failed_writes", float64(failedWrites.Swap(0)))
-	report(phase, "cpu_us_per_write", us(serverCPU()-cpuBefore)/writes.count)
 	report(phase, "client_cpu_us_per_write", us(clientCPU)/writes.count)
-	report(phase, "disk_kib_per_write", bytes/1024/writes.count)
+	if stopCount.Load() == stopsBefore { // The kernel's counts end with their process.
+		report(phase, "cpu_us_per_write", us(serverCPU()-cpuBefore)/writes.count)
+		report(phase, "disk_kib_per_write", bytes/1024/writes.count)
+	}
 	writes.report(phase, "write")
 	if events.count > 0 {
 		report(phase, "events_per_s", events.count/drained.Seconds())
