@@ -52,14 +52,22 @@ fn run() -> i32 {
         Err(e) if line.needs_escapes() && e.use_stderr() => return refuse(&[line.reword(&e)]),
         Err(e) => e.exit(),
     };
-    warn(given.warnings());
-    warn(&line.warnings);
+    let warn_about_flags = || {
+        warn(given.warnings());
+        warn(&line.warnings);
+    };
     let restore = match &cli.command {
         None => None,
         Some(Command::Restore(args)) if !args.no_start => Some(args),
-        Some(command) => return run_command(command, &given, &line),
+        Some(command) => {
+            warn_about_flags();
+            return run_command(command, &given, &line);
+        }
     };
-    let config = match given.load(&OsDisk::new()) {
+    // A warning starts a thread, so the allocator comes first.
+    let config = given.load(&OsDisk::new()).inspect(server::fit_allocator);
+    warn_about_flags();
+    let config = match config {
         Ok(config) => config,
         Err(e) => return wrong(&e, &line),
     };
@@ -67,7 +75,6 @@ fn run() -> i32 {
     if let Err(e) = etcd_dir::check_start(&OsDisk::new(), &config) {
         return code(Err(e));
     }
-    server::fit_allocator(&config);
     let logging = match Logging::start_for(&config, Arc::new(OsClock::new())) {
         Ok(logging) => logging,
         Err(e) => return code(Err(format!("cannot start the log: {e}"))),
