@@ -62,8 +62,8 @@ impl Reserve {
         self.added = 0;
     }
 
-    /// Restores the usual size, because the added space is no longer needed. A shortage that only
-    /// this space has caused ends without the additional eighth.
+    /// Restores the usual size, because the added space is no longer needed. If the last
+    /// measurement covers that size, the shortage ends without the additional eighth.
     #[doc(hidden)]
     pub fn cancel_added(&mut self) {
         self.added = 0;

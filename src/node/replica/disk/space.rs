@@ -29,8 +29,9 @@
 //! old versions, so their snapshots are released whenever the low free space has halved again.
 //!
 //! The reserve of a small volume does not cover the largest write. Without room to log and flush a
-//! large put, a leader refuses it. A follower drops it, and counts as low until it has that room.
-//! After five seconds, it logs the entry anyway if that has not been committed without it.
+//! large put, a leader refuses it. A follower drops it, and counts as low until it has that room or
+//! a new leader. After five seconds, it logs the entry anyway if that has not been committed
+//! without it.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
@@ -382,14 +383,16 @@ impl Space {
 
     /// Called every tick: measures the free space once a second.
     pub fn tick(&mut self, core: &mut Core, now: Nanos) {
-        // The entry has arrived, or a new leader may have replaced it.
-        let is_over = |&mut Awaited { term, entry: (index, entry_term), .. }: &mut Awaited| {
-            term < core.raft.term()
-                || index <= core.raft.commit()
-                || core.log.term(index) == Some(entry_term)
-        };
-        if self.awaited.take_if(is_over).is_some() {
-            self.reserve.cancel_added();
+        if let Some(Awaited { term, entry: (index, entry_term), .. }) = self.awaited {
+            if core.log.term(index) == Some(entry_term) {
+                // The entry takes space that the last measurement found free.
+                self.awaited = None;
+                self.reserve.forget_added();
+            } else if term < core.raft.term() || index <= core.raft.commit() {
+                // A new leader may have replaced the entry.
+                self.awaited = None;
+                self.reserve.cancel_added();
+            }
         }
         self.note_read_only(core, now);
         if now >= self.check_at() {
