@@ -29,7 +29,7 @@ func measureWrites(phase string, resources []*resource, work func()) {
 	report(phase, "writes_per_s", writes.count/took.Seconds())
 	report(phase, "failed_writes", float64(failedWrites.Swap(0)))
 	report(phase, "client_cpu_us_per_write", us(clientCPU)/writes.count)
-	if stopCount.Load() == stopsBefore { // The kernel's counts end with their process.
+	if stopCount.Load() == stopsBefore { // A stopped member's CPU and disk counters are lost.
 		report(phase, "cpu_us_per_write", us(serverCPU()-cpuBefore)/writes.count)
 		report(phase, "disk_kib_per_write", bytes/1024/writes.count)
 	}

@@ -417,8 +417,8 @@ impl RequestMemory {
         (self.input_bytes / 8 * 5).max(self.queued_bytes.saturating_mul(2))
     }
 
-    /// The memory for incomplete large requests. With little memory, the rest of `input_bytes` only
-    /// gives the largest request room.
+    /// The memory for incomplete large requests, except the largest one. On a small node, the rest
+    /// of `input_bytes` is room for that request.
     #[doc(hidden)]
     #[must_use]
     pub fn admitted_input_bytes(&self) -> usize {

@@ -65,7 +65,7 @@ fn write_frame(batch: &WriteBatch) -> Vec<u8> {
     frame_of(&Request::Write { opcode: Opcode::Write, batch: batch_ref(batch) }, 1)
 }
 
-/// Waits until a node with 128 MiB has read these bytes of requests, and has dropped the excess.
+/// Waits until the node has read `sent_bytes`, and holds at most `kept_mib` of input.
 fn await_refusals_in_crowd(daemon: &Daemon, sent_bytes: usize, kept_mib: u64) {
     wait_until("the node has read the crowd", || {
         metric(daemon, "beachd_wire_received_bytes_total") >= sent_bytes as f64
@@ -77,7 +77,7 @@ fn await_refusals_in_crowd(daemon: &Daemon, sent_bytes: usize, kept_mib: u64) {
 
 /// Guarantee: M5
 #[test]
-fn small_node_refuses_a_part_of_many_incomplete_frames() {
+fn small_node_refuses_some_of_many_incomplete_frames() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &["--memory", "128MiB", "--frame-timeout", "5m"]);
     let frame = write_frame(&batch_of(&[(b"k", &vec![7; MIB as usize][..])]));
@@ -103,7 +103,7 @@ fn small_node_refuses_a_part_of_many_incomplete_frames() {
 
 /// Guarantee: M5
 #[test]
-fn small_node_refuses_a_part_of_many_incomplete_calls() {
+fn small_node_refuses_some_of_many_incomplete_calls() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &["--memory", "128MiB"]);
     let body = json!({"key": b64("k"), "value": b64(&"v".repeat(750_000))}).to_string();
@@ -124,7 +124,7 @@ fn small_node_refuses_a_part_of_many_incomplete_calls() {
 
 /// Guarantee: M5
 #[test]
-fn largest_request_causes_no_refusal_and_gets_none_on_a_small_node() {
+fn largest_request_is_exempt_from_the_lower_limit_of_a_small_node() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &["--memory", "128MiB", "--frame-timeout", "5m"]);
     let frame = write_frame(&largest_batch(0));
@@ -137,7 +137,7 @@ fn largest_request_causes_no_refusal_and_gets_none_on_a_small_node() {
     Http::connect(daemon.listen).put("k", &"v".repeat(2 * MIB as usize));
     assert_eq!(metric(&daemon, "beachd_skipped_frames_total"), 0.0);
 
-    // After this time it counts as stalled, and such requests are refused first.
+    // The largest request then counts as stalled, and such requests are usually refused first.
     testkit::let_time_pass(std::time::Duration::from_millis(250));
     let received = metric(&daemon, "beachd_wire_received_bytes_total") as usize;
     let part = &frame[..MIB as usize];

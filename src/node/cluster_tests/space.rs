@@ -256,8 +256,8 @@ fn full_follower_needs_no_snapshot_after_a_restart() {
     cluster.run_until(10_000, |c| c.node(follower).applied() >= applied);
 }
 
-/// The follower has only a little more than its reserve, and must not need an eighth more to
-/// recover.
+/// The follower's free space is only slightly above its reserve. It recovers without the additional
+/// eighth.
 #[test]
 fn follower_awaits_room_only_for_the_entry_of_the_present_leader() {
     let (mut cluster, old) = Cluster::with_leader(3, |config| config.reserve_bytes = 12 << 20);

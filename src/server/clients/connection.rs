@@ -696,7 +696,7 @@ impl Connection {
         Patience::Told
     }
 
-    /// Whether it waits for the rest of a large frame.
+    /// Whether the connection waits for the rest of a large frame.
     pub(crate) const fn can_skip_frame(&self) -> bool {
         // Only a binary frame announces its length.
         self.input.is_starved() && self.input.need() >= SKIP_FROM_BYTES

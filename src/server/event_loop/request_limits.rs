@@ -103,9 +103,9 @@ impl RequestLimits {
         }
     }
 
-    /// The limit on all input has room for the largest request, so a small node cannot afford to
-    /// fill it. All other large requests therefore share a lower limit. Open calls, watches, and
-    /// downloads do not count against that one.
+    /// Applies a lower limit to all large requests except the one with the most received bytes. The
+    /// limit on all input must fit the largest request, and is therefore more than a small node can
+    /// afford. Open calls, watches, and downloads do not count against the lower limit.
     fn limit_large_requests(&mut self, cx: &mut Context, clients: &mut Clients) {
         let limit = cx.limits.memory.admitted_input_bytes();
         if clients.input_bytes() <= limit || self.uncounted_bytes < limit / RESERVED_FRACTION {
@@ -124,7 +124,7 @@ impl RequestLimits {
         self.refuse_large(cx, clients, &requests, clients.input_bytes() - excess);
     }
 
-    /// Refuses large ones of these requests in their order, until all input fits in `limit`.
+    /// Refuses the large requests among `requests`, in order, until all input fits in `limit`.
     fn refuse_large(
         &self,
         cx: &mut Context,
