@@ -106,6 +106,11 @@ fn explain_limit(limit: &str) -> Option<(Level, &'static str, &'static str)> {
             "if these clients are intended, raise max-connections and the open-file limit",
         ),
         "http2_connections" => (Level::Soon, "it has closed HTTP/2 connections", MORE_MEMORY),
+        "connection_memory" => (
+            Level::Soon,
+            "it has refused or closed connections for lack of memory",
+            "if these clients are intended, give the nodes more memory, and restart them one by one",
+        ),
         "request_memory" => (Level::Soon, "it has refused large requests", MORE_MEMORY),
         "reply_memory" => (Level::Soon, "it has refused large results", MORE_MEMORY),
         "reply_wait" => (Level::Note, "large reads have waited for memory", MORE_MEMORY),

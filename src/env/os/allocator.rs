@@ -78,6 +78,16 @@ pub fn keep_heap_small() {
     }
 }
 
+/// Returns the free pages inside glibc's heap to the system. This takes longer on a larger heap.
+#[doc(hidden)]
+pub fn trim_heap() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: the call has no preconditions.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// Sets a parameter of glibc's allocator, unless the environment has its `variable`.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn set_default(variable: &str, parameter: libc::c_int, value: libc::c_int) {

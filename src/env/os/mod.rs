@@ -34,9 +34,9 @@ mod timer;
 mod turns;
 mod usage;
 
-#[doc(hidden)]
-pub use allocator::keep_heap_small;
 pub use allocator::{CachingAllocator, release_large_blocks};
+#[doc(hidden)]
+pub use allocator::{keep_heap_small, trim_heap};
 pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
 #[doc(hidden)]
@@ -50,9 +50,9 @@ pub use name_lookup::use_builtin_name_lookup;
 pub use random::OsRandom;
 #[cfg(target_os = "linux")]
 pub use turns::take_turns;
-#[doc(hidden)]
-pub use usage::virtual_bytes;
 pub use usage::{Usage, boot_id, usage, wall_clock};
+#[doc(hidden)]
+pub use usage::{heap_bytes, virtual_bytes};
 
 use super::{Clock, Env};
 use beachdb_base::Nanos;

@@ -1,4 +1,4 @@
-//! The resource usage of this process, for metrics.
+//! The resource usage of this process, for metrics and limits.
 
 use super::platform;
 use nix::sys::resource::{Resource, getrlimit};
@@ -24,7 +24,7 @@ pub struct Usage {
 pub fn usage() -> Usage {
     Usage {
         cpu: cpu(),
-        resident_bytes: platform::memory_bytes().map(|[_, resident]| resident),
+        resident_bytes: platform::memory_bytes().map(|[_, resident, _]| resident),
         open_files: std::fs::metadata("/proc/self/fd").ok().map(|dir| dir.len()).filter(|n| *n > 0),
         max_open_files: max_open_files(),
     }
@@ -33,7 +33,13 @@ pub fn usage() -> Usage {
 /// The virtual memory of the process.
 #[must_use]
 pub fn virtual_bytes() -> Option<u64> {
-    platform::memory_bytes().map(|[all, _]| all)
+    platform::memory_bytes().map(|[all, ..]| all)
+}
+
+/// The resident memory without the pages of files, which the kernel can reclaim.
+#[must_use]
+pub fn heap_bytes() -> Option<u64> {
+    platform::memory_bytes().map(|[_, resident, files]| resident.saturating_sub(files))
 }
 
 /// The time since 1970. For display and for the expiry of logins, never for state.

@@ -11,6 +11,12 @@ use std::net::SocketAddr;
 
 /// The size of a read in a batch, or while the server holds much incomplete input.
 pub const SMALL_READ_BYTES: usize = 4 << 10;
+/// The kernel's memory for a socket, without its queues.
+pub const SOCKET_BYTES: usize = 4 << 10;
+/// The usual memory of a connection, and what TLS and HTTP/2 add to it under load.
+const CONNECTION_BYTES: usize = SOCKET_BYTES + (2 << 10);
+const TLS_BYTES: usize = 22 << 10;
+const HTTP2_BYTES: usize = 32 << 10;
 
 /// Whether each of a connection's last two reads was large. One is not enough, because the rest of
 /// a large request is a small read.
@@ -131,6 +137,8 @@ pub struct Client {
     pub counted_input: usize,
     /// The connection's output memory, as counted in the loop's total.
     pub counted_output: usize,
+    /// [`Client::buffer_bytes`], as counted in the loop's total.
+    pub counted_buffers: usize,
 }
 
 impl Client {
@@ -151,7 +159,18 @@ impl Client {
             lingering: None,
             counted_input: 0,
             counted_output: 0,
+            counted_buffers: 0,
         }
+    }
+
+    /// An estimate of its memory without its requests and replies. 0 if it is about to be closed.
+    pub fn buffer_bytes(&self) -> usize {
+        if self.refused {
+            return 0;
+        }
+        let tls = if self.socket.is_tls() { TLS_BYTES } else { 0 };
+        let http2 = if self.connection.is_http2() { HTTP2_BYTES } else { 0 };
+        CONNECTION_BYTES + tls + http2
     }
 
     /// One read. `None`: nothing there now.

@@ -579,9 +579,14 @@ impl Connection {
         matches!(self.protocol, Protocol::Etcd(_) | Protocol::Ended(Wire::Http))
     }
 
-    /// The time since the connection was last active, if the client uses HTTP/2.
-    pub(crate) fn http2_silence(&self, now: Nanos) -> Option<u64> {
-        self.etcd().filter(|etcd| etcd.is_http2()).map(|_| now.since(self.active_at))
+    /// Whether the client uses HTTP/2.
+    pub(crate) fn is_http2(&self) -> bool {
+        self.etcd().is_some_and(EtcdPort::is_http2)
+    }
+
+    /// The time since the connection was last active.
+    pub(crate) const fn silence(&self, now: Nanos) -> u64 {
+        now.since(self.active_at)
     }
 
     /// The cost of its input: the held bytes, times the age of the incomplete request in

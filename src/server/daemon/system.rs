@@ -46,6 +46,12 @@ pub trait System {
     fn virtual_bytes(&self) -> Option<u64> {
         None
     }
+    /// Its resident memory that the kernel cannot reclaim, if the system reports it.
+    fn heap_bytes(&self) -> Option<u64> {
+        None
+    }
+    /// Returns the heap's free pages to the system.
+    fn trim_heap(&self) {}
     /// Prints the `ready` line, and notifies the service manager.
     fn report_ready(&self, line: String);
     /// Runs work for which nothing waits.
@@ -128,6 +134,14 @@ impl System for OsSystem {
 
     fn virtual_bytes(&self) -> Option<u64> {
         os::virtual_bytes()
+    }
+
+    fn heap_bytes(&self) -> Option<u64> {
+        os::heap_bytes()
+    }
+
+    fn trim_heap(&self) {
+        os::trim_heap();
     }
 
     fn report_ready(&self, line: String) {

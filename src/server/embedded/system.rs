@@ -79,6 +79,14 @@ impl System for GuestSystem {
         os::virtual_bytes()
     }
 
+    fn heap_bytes(&self) -> Option<u64> {
+        os::heap_bytes()
+    }
+
+    fn trim_heap(&self) {
+        os::trim_heap();
+    }
+
     fn report_ready(&self, _line: String) {
         self.guest.report(|progress| progress.was_ready = true);
     }

@@ -7,10 +7,13 @@
 //! - Before that, an address with a longer queue of [`Handshakes`] loses its newest connection.
 //! - If no connection is silent, a user with more than 7/8 of the connections loses the newest one.
 //!
+//! While [memory is short](super::connection_limits), the present connections are the limit.
+//!
 //! So neither silent clients nor one user can lock out others. An active client keeps its
 //! connection if its user has at most 7/8 of the connections.
 
 use super::client_table::Clients;
+use super::connection_limits::lacks_memory;
 use super::context::Context;
 use super::handshakes::Handshakes;
 use super::service::Node;
@@ -42,6 +45,13 @@ const LOOK_AGAIN: u64 = 100_000_000;
 const FIRST_ELECTION: u64 = crate::peers::LISTEN_NS + 3_000_000_000;
 /// The time between two checks of that election.
 const ELECTION_CHECK: u64 = 1_000_000;
+
+/// A limit on connections that is reached, and its number.
+#[derive(Clone, Copy)]
+struct Full {
+    limit: Limit,
+    most: usize,
+}
 
 /// A connection that may make room.
 struct Silent {
@@ -127,10 +137,12 @@ impl Acceptor {
             match self.listeners.as_mut().map(|listeners| listeners.accept_due(cx.now)) {
                 Some(Ok(Some(accepted))) => {
                     self.is_failing = false;
-                    if is_at_limit(cx, clients) {
-                        handshakes.make_room_for(cx, clients, accepted.from.ip());
-                    }
-                    self.open(cx, clients, accepted, is_draining);
+                    let address = accepted.from.ip();
+                    let full = reached_limit(cx, clients).filter(|full| {
+                        !handshakes.make_room_for(cx, clients, address, full.limit)
+                            && !self.finds_place(cx, clients, *full)
+                    });
+                    Self::open(cx, clients, accepted, full, is_draining);
                 }
                 Some(Ok(None)) | None => break,
                 Some(Err(error)) => {
@@ -150,21 +162,23 @@ impl Acceptor {
         self.silent = None;
     }
 
+    /// Adds a connection. If the server is `full`, the client only gets the error.
     fn open(
-        &mut self,
         cx: &mut Context,
         clients: &mut Clients,
         Accepted { socket, from: peer, security }: Accepted,
+        full: Option<Full>,
         is_draining: bool,
     ) {
-        let refused = !self.finds_place(cx, clients);
-
-        if refused {
+        if let Some(Full { limit, most }) = full {
             cx.counters.refused += 1;
-            if cx.hit(Limit::Connections, peer) {
+            if cx.hit(limit, peer) {
+                let remedy = match limit {
+                    Limit::ConnectionMemory => "give the node more memory",
+                    _ => "raise max-connections",
+                };
                 log::warn!(
-                    "clients: refused a connection, raise max-connections to allow more client={peer} limit={}",
-                    cx.limits.max_connections
+                    "clients: refused a connection, {remedy} to allow more client={peer} limit={most}"
                 );
             }
             if clients.refused() >= MAX_REFUSED {
@@ -207,24 +221,21 @@ impl Acceptor {
             clients.remove(key);
             return;
         }
-        if refused {
-            refuse_new(cx, clients, key);
+        if let Some(full) = full {
+            refuse_new(cx, clients, key, full);
         }
         clients.mark_ready(cx.now, key);
         cx.plan_sweep();
     }
 
-    /// Whether the connection limit allows one more. It may close another connection for that.
-    fn finds_place(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
+    /// Closes another connection for a new one. Returns false if none may be closed.
+    fn finds_place(&mut self, cx: &mut Context, clients: &mut Clients, full: Full) -> bool {
         let now = cx.now;
-        if !is_at_limit(cx, clients) {
-            return true;
-        }
         if now < self.nobody_silent_until || beachdb_base::planted!(SilentClientsStay) {
             return false;
         }
 
-        if self.make_room(cx, clients) || take_from_heavy_user(cx, clients) {
+        if self.make_room(cx, clients, full.limit) || take_from_heavy_user(cx, clients, full) {
             return true;
         }
         self.nobody_silent_until = now.plus(LOOK_AGAIN);
@@ -232,14 +243,14 @@ impl Acceptor {
     }
 
     /// Closes the longest-silent connection. Returns false if there is none.
-    fn make_room(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
+    fn make_room(&mut self, cx: &mut Context, clients: &mut Clients, limit: Limit) -> bool {
         let silent = self.silent.get_or_insert_with(|| list_silent(cx, clients));
         let Some(Silent { is_handshaking, key, .. }) = silent.pop() else { return false };
 
         let address = clients[key].caller.address;
         if is_handshaking {
             cx.counters.refused += 1;
-            if cx.hit(Limit::Connections, address) {
+            if cx.hit(limit, address) {
                 log::warn!(
                     "clients: closed a connection with an incomplete TLS handshake to make room for a new one client={address}"
                 );
@@ -247,7 +258,7 @@ impl Acceptor {
             clients.close(cx, key, CloseReason::Failed);
         } else {
             cx.counters.timeouts += 1;
-            if cx.hit(Limit::Connections, address) {
+            if cx.hit(limit, address) {
                 log::info!(
                     "clients: closed an idle connection to make room for a new one client={address}"
                 );
@@ -258,18 +269,21 @@ impl Acceptor {
     }
 }
 
-fn is_at_limit(cx: &Context, clients: &Clients) -> bool {
-    clients.len() - clients.refused() >= cx.limits.max_connections
-        && !beachdb_base::planted!(ConnectionsAreUnbounded)
+fn reached_limit(cx: &mut Context, clients: &Clients) -> Option<Full> {
+    let (count, most) = (clients.len() - clients.refused(), cx.limits.max_connections);
+    if count >= most && !beachdb_base::planted!(ConnectionsAreUnbounded) {
+        return Some(Full { limit: Limit::Connections, most });
+    }
+    lacks_memory(cx, clients).then_some(Full { limit: Limit::ConnectionMemory, most: count })
 }
 
 /// Closes the newest connection of a user who has more than their share. Returns false if there
 /// is no such user.
-fn take_from_heavy_user(cx: &mut Context, clients: &mut Clients) -> bool {
-    let Some((user, key)) = clients.heavy_user(cx.limits.max_connections) else {
+fn take_from_heavy_user(cx: &mut Context, clients: &mut Clients, full: Full) -> bool {
+    let Some((user, key)) = clients.heavy_user(full.most) else {
         return false;
     };
-    if cx.hit(Limit::Connections, clients[key].caller.address) {
+    if cx.hit(full.limit, clients[key].caller.address) {
         log::warn!(
             "clients: closed a connection of a user who has almost all of them client={} user={}",
             clients[key].caller.address,
@@ -312,9 +326,13 @@ fn evict_idle(cx: &mut Context, clients: &mut Clients, key: ClientKey) {
 /// Replies to a connection above the limit that there is no room. The client has sent nothing
 /// yet, so its protocol is unknown: a frame whose message is plain text serves both kinds of
 /// clients.
-fn refuse_new(cx: &Context, clients: &mut Clients, key: ClientKey) {
-    let most = cx.limits.max_connections;
-    let message = format!("the server has reached its limit of {most} connections; retry later\n");
+fn refuse_new(cx: &Context, clients: &mut Clients, key: ClientKey, Full { limit, most }: Full) {
+    let message = match limit {
+        Limit::ConnectionMemory => {
+            format!("the server has no memory for more than {most} connections; retry later\n")
+        }
+        _ => format!("the server has reached its limit of {most} connections; retry later\n"),
+    };
     let mut error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
     error.retry_after_ms = 1_000;
     clients.refuse(cx.now, key, &error);

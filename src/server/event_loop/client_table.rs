@@ -38,6 +38,8 @@ pub(super) struct Clients {
     refused: usize,
     /// The sum of [`Client::counted_input`].
     input_bytes: usize,
+    /// The sum of [`Client::counted_buffers`].
+    buffer_bytes: usize,
     /// The sum of [`Client::counted_output`].
     output_bytes: usize,
     /// The values that this sum counts more than once.
@@ -100,6 +102,11 @@ impl Clients {
         self.input_bytes
     }
 
+    /// The estimated memory of the connections themselves.
+    pub const fn buffer_bytes(&self) -> usize {
+        self.buffer_bytes
+    }
+
     /// The memory of all unsent replies.
     pub fn output_bytes(&self) -> usize {
         self.output_bytes.saturating_sub(self.shared_values.repeated_bytes())
@@ -115,7 +122,9 @@ impl Clients {
 
     pub fn insert(&mut self, client: Client) -> ClientKey {
         debug_assert!(!client.refused && client.connection.memory_bytes() == 0);
-        self.slots.insert(client)
+        let key = self.slots.insert(client);
+        self.recount(key);
+        key
     }
 
     pub fn remove(&mut self, key: ClientKey) -> Option<Client> {
@@ -124,13 +133,18 @@ impl Clients {
         debug_assert_eq!(client.counted_output, client.connection.unsent_bytes());
         self.input_bytes -= client.counted_input;
         self.output_bytes -= client.counted_output;
+        self.buffer_bytes -= client.counted_buffers;
         self.refused -= usize::from(client.refused);
         Some(client)
     }
 
     /// Updates the memory totals after a connection has changed.
     pub fn recount(&mut self, key: ClientKey) {
-        let Client { connection, counted_input, counted_output, .. } = &mut self.slots[key];
+        let client = &mut self.slots[key];
+        let buffers = client.buffer_bytes();
+        let Client { connection, counted_input, counted_output, counted_buffers, .. } = client;
+        self.buffer_bytes =
+            self.buffer_bytes + buffers - std::mem::replace(counted_buffers, buffers);
         let input = connection.held_bytes();
         let output = connection.unsent_bytes();
         self.input_bytes = self.input_bytes + input - std::mem::replace(counted_input, input);

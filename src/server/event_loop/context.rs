@@ -1,5 +1,6 @@
 //! [`Context`]: the state with which every part of the loop works.
 
+use super::memory_gauge::MemoryGauge;
 use super::reloading::Limits;
 use super::scratch_jobs::ScratchJobs;
 use super::service::Service;
@@ -73,6 +74,7 @@ pub struct Context {
     pub records: RequestRecords,
     pub login_clock: LoginClock,
     pub(super) scratch_jobs: ScratchJobs,
+    pub(super) memory_gauge: MemoryGauge,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
     /// When the timeouts of all connections are checked next.
@@ -102,6 +104,7 @@ impl Context {
             now,
             responding_at: Nanos::ZERO,
             network: system.network(),
+            memory_gauge: MemoryGauge::new(Rc::clone(&system), Arc::clone(&env.clock)),
             system,
             clock: env.clock,
             disk: env.disk,

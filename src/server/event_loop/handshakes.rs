@@ -77,18 +77,25 @@ impl Handshakes {
     }
 
     /// Closes the newest connection in the longest queue, unless the queue of `address` would then
-    /// be longer. So the crowd of one address cannot hold all connections.
-    pub fn make_room_for(&mut self, cx: &mut Context, clients: &mut Clients, address: IpAddr) {
+    /// be longer. So the crowd of one address cannot hold all connections. Returns whether this has
+    /// freed a place under `limit`.
+    pub fn make_room_for(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        address: IpAddr,
+        limit: Limit,
+    ) -> bool {
         let own = self.queues.get(&address).map_or(0, VecDeque::len);
         let Some(longest) = self.queues.values_mut().max_by_key(|queue| queue.len()) else {
-            return;
+            return false;
         };
         while longest.len() > own + 1
             && let Some(key) = longest.pop_back()
         {
             let Some(client) = clients.get(key) else { continue };
             let was_counted = !client.refused;
-            if cx.hit(Limit::Connections, client.caller.address) {
+            if cx.hit(limit, client.caller.address) {
                 log::warn!(
                     "clients: closed a connection of the address with the most waiting TLS handshakes client={}",
                     client.caller.address
@@ -97,9 +104,10 @@ impl Handshakes {
             clients.close(cx, key, CloseReason::Failed);
             if was_counted {
                 cx.counters.refused += 1;
-                return;
+                return true;
             }
         }
+        false
     }
 
     /// When [`Handshakes::allow_steps`] may have work without a new event.

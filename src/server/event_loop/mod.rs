@@ -40,6 +40,7 @@
 mod accepting;
 mod admin;
 mod client_table;
+mod connection_limits;
 mod context;
 mod draining;
 mod founding;
@@ -47,6 +48,7 @@ mod front;
 mod handshakes;
 mod logins;
 mod membership;
+mod memory_gauge;
 mod neighbors;
 mod ports;
 mod readiness;
@@ -94,6 +96,7 @@ use beachdb_proto::internal::Reply;
 use beachdb_proto::internal::Survey;
 use beachdb_proto::{ErrorCode, Opcode};
 use client_table::Clients;
+use connection_limits::ConnectionLimits;
 use draining::Stopping;
 use handshakes::Handshakes;
 use logins::Logins;
@@ -148,6 +151,7 @@ pub struct EventLoop {
     handshakes: Handshakes,
     logins: Logins,
     request_limits: RequestLimits,
+    connection_limits: ConnectionLimits,
     admin: ClientAdmin,
     website: Website,
     recording: Recording,
@@ -195,6 +199,7 @@ impl EventLoop {
             handshakes: Handshakes::default(),
             logins: Logins::default(),
             request_limits: RequestLimits::default(),
+            connection_limits: ConnectionLimits::default(),
             admin: ClientAdmin::default(),
             website: Website::new(http),
             recording: Recording::new(Recorder::new(dumper, cx.limits.p99_bound)),
@@ -320,7 +325,7 @@ impl EventLoop {
 
         // 5. The reads may have exceeded a memory limit.
         self.request_limits.limit_input(&mut self.cx, &mut self.clients);
-        self.request_limits.limit_http2(&mut self.cx, &mut self.clients);
+        self.connection_limits.enforce(&mut self.cx, &mut self.clients);
 
         // 6. Run the node's timers, and end its turn, which submits all admitted writes as one log
         //    group. Both steps read the clock again. The requests of this turn must not look newer

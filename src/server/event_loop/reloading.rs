@@ -15,6 +15,10 @@ use std::time::Duration;
 pub struct Limits {
     /// Most client connections.
     pub max_connections: usize,
+    /// The memory that the whole process may use. `u64::MAX` if it is unknown.
+    pub process_bytes: u64,
+    /// The memory that connections may take even if the process is short of it.
+    pub connection_bytes: usize,
     /// The memory limits of the client connections.
     pub memory: RequestMemory,
     /// The timeouts of client connections.
@@ -36,8 +40,11 @@ impl Limits {
     pub fn new(config: &Config, regions: usize, descriptors: u64) -> Self {
         let budget = Budget::new(config, regions);
         let max_connections = budget.connections(descriptors);
+        let process_bytes = config.sizes.process_limit().unwrap_or(u64::MAX);
         Self {
             max_connections,
+            process_bytes,
+            connection_bytes: budget.connection_bytes(process_bytes),
             memory: budget.request_memory(),
             timeouts: Timeouts::of(config),
             keepalive: Keepalive {

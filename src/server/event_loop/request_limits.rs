@@ -1,4 +1,4 @@
-//! [`RequestLimits`]: bounds the memory of incomplete requests, and of HTTP/2's buffers.
+//! [`RequestLimits`]: bounds the memory of incomplete requests.
 //!
 //! A request gets memory only for the bytes that have arrived, so it cannot be admitted before it
 //! begins. If too many arrive at once, the server refuses those in which it has invested least.
@@ -8,13 +8,12 @@
 
 use super::client_table::Clients;
 use super::context::Context;
-use crate::clients::client::{Client, ClientKey};
+use crate::clients::client::ClientKey;
 use crate::observation::limit_hits::Limit;
 use beachdb_base::Nanos;
-use beachdb_base::limits::{RESERVED_FRACTION, SMALL_READ_BYTES, reserve_for_others};
+use beachdb_base::limits::{RESERVED_FRACTION, SMALL_READ_BYTES};
 use beachdb_etcd::CallId;
 use beachdb_node::ServiceRate;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 
@@ -22,11 +21,6 @@ use std::net::SocketAddr;
 const STALLED_NS: u64 = 250_000_000;
 /// After a search has not freed enough memory, the next search waits this long.
 const LOOK_AGAIN_NS: u64 = 10_000_000;
-/// The buffers of an HTTP/2 connection take up to twice this much, even if it is idle.
-const OUTPUT_PER_HTTP2: usize = 20 << 10;
-/// A connection without a login counts as this many. It cannot count as more than all others,
-/// because every new connection begins without a login.
-const NO_LOGIN_WEIGHT: u64 = 8;
 
 /// An incomplete request. The smallest one in this order is refused first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -42,9 +36,6 @@ struct Incomplete {
 /// Enforces the limits of all connections together.
 #[derive(Default)]
 pub(super) struct RequestLimits {
-    /// An upper bound on the number of HTTP/2 connections. They are counted only if it exceeds the
-    /// limit.
-    http2_bound: usize,
     /// How fast clients send the rest of half-received requests.
     input_rate: ServiceRate,
     next_search: Nanos,
@@ -57,11 +48,6 @@ impl RequestLimits {
     pub fn note_input(&mut self, bytes: usize) {
         self.input_rate.served(bytes);
         self.uncounted_bytes = self.uncounted_bytes.saturating_add(bytes);
-    }
-
-    /// A connection has begun to use HTTP/2.
-    pub const fn note_http2(&mut self) {
-        self.http2_bound += 1;
     }
 
     pub fn end_turn(&mut self, now: Nanos, clients: &Clients) {
@@ -144,53 +130,6 @@ impl RequestLimits {
                 continue;
             }
             note_skipped(cx, clients, key);
-        }
-    }
-
-    /// Allows one HTTP/2 connection for each [`OUTPUT_PER_HTTP2`] of the memory for replies.
-    ///
-    /// Above that, the user with the most connections loses the one that has been idle the longest.
-    /// If none is idle, the new connections end. A busy one is closed only if its user has
-    /// almost all of them.
-    pub fn limit_http2(&mut self, cx: &mut Context, clients: &mut Clients) {
-        let most = cx.limits.memory.output_bytes / OUTPUT_PER_HTTP2;
-        if self.http2_bound <= most {
-            return;
-        }
-
-        let now = cx.now;
-        let counts =
-            clients.sum_by_user(|connection| connection.http2_silence(now).is_some().into());
-        let rank = |(key, client): (ClientKey, &Client)| {
-            let silence = client.connection.http2_silence(now)?;
-            let count = counts[&client.caller.user];
-            let has_login = client.caller.user.is_some();
-            let is_heavy = count as usize + reserve_for_others(count as usize, most) > most;
-            let is_idle = client.connection.idle_since().is_some();
-            let may_close = is_idle || (has_login && is_heavy);
-            if !may_close {
-                return Some((0, false, client.socket.opened_at().0, key));
-            }
-            let weight = if has_login { 1 } else { NO_LOGIN_WEIGHT };
-            Some((count * weight, is_idle, silence, key))
-        };
-        let mut ranked: Vec<_> = clients.iter().filter_map(rank).collect();
-        ranked.sort_unstable();
-        self.http2_bound = ranked.len().min(most);
-
-        let message = "the server has no memory for more HTTP/2 connections";
-        let error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
-        for (.., key) in ranked.into_iter().skip(most) {
-            let Client { connection, caller, .. } = &mut clients[key];
-            if cx.hit(Limit::Http2Connections, caller.address) {
-                log::warn!(
-                    "clients: closed an HTTP/2 connection, raise request-memory to allow more client={} limit={most}",
-                    caller.address
-                );
-            }
-            connection.refuse(now, &error);
-            cx.counters.refused += 1;
-            clients.note_output(key);
         }
     }
 }

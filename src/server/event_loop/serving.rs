@@ -169,7 +169,7 @@ impl EventLoop {
             has_new_user: false,
             has_time: !matches!(input, Input::Batch { has_time: false, .. }),
         };
-        let was_http2 = client.connection.http2_silence(now).is_some();
+        let was_http2 = client.connection.is_http2();
         let written = client.connection.output().len();
         if client.connection.can_resume() {
             client.connection.advance(now, &mut front);
@@ -235,8 +235,8 @@ impl EventLoop {
             }
         }
         let has_new_user = front.has_new_user;
-        if !was_http2 && client.connection.http2_silence(now).is_some() {
-            self.request_limits.note_http2();
+        if !was_http2 && client.connection.is_http2() {
+            self.connection_limits.note_http2();
         }
         client.usage.total.requests += self.cx.counters.requests - requests;
         let has_output = !client.connection.output().is_empty();

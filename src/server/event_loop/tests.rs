@@ -37,6 +37,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
+mod connection_memory;
 mod documents;
 mod tls;
 
@@ -208,6 +209,8 @@ const KEEPALIVE: net::Keepalive =
 fn limits(max_connections: usize, timeouts: Timeouts) -> Limits {
     Limits {
         max_connections,
+        process_bytes: u64::MAX,
+        connection_bytes: usize::MAX,
         memory: RequestMemory::default(),
         timeouts,
         keepalive: KEEPALIVE,

@@ -16,6 +16,8 @@ pub enum Limit {
     Connections,
     /// The same at the limit on HTTP/2 connections.
     Http2Connections,
+    /// A connection was refused, replaced, or closed, because the process is short of memory.
+    ConnectionMemory,
     /// A request was refused, because requests fill their memory.
     RequestMemory,
     /// A result was refused, because unsent replies fill their memory.
@@ -39,9 +41,10 @@ pub enum Limit {
 }
 
 /// Each limit with its label.
-const LIMITS: [(Limit, &str); 12] = [
+const LIMITS: [(Limit, &str); 13] = [
     (Limit::Connections, "connections"),
     (Limit::Http2Connections, "http2_connections"),
+    (Limit::ConnectionMemory, "connection_memory"),
     (Limit::RequestMemory, "request_memory"),
     (Limit::ReplyMemory, "reply_memory"),
     (Limit::ReplyWait, "reply_wait"),

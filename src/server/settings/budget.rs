@@ -46,6 +46,11 @@ impl<'a> Budget<'a> {
         RequestMemory::of((whole / self.regions).clamp(least, MAX_REQUEST_MEMORY_BYTES))
     }
 
+    /// The memory that connections may always take, in a process that may use `process_bytes`.
+    pub fn connection_bytes(self, process_bytes: u64) -> usize {
+        usize::try_from(process_bytes / 8 / self.regions).unwrap_or(usize::MAX)
+    }
+
     /// The memory for recent changes.
     pub const fn change_buffer_bytes(self) -> u64 {
         self.config.sizes.changes / self.regions

@@ -184,10 +184,20 @@ impl Sizes {
         PROGRAM_BYTES + self.memtables_bytes() + self.requests + buffers
     }
 
-    /// The memory that the node may use, apart from very large requests and replicated tables.
+    /// The memory that the files may take.
+    fn file_bytes(&self) -> u64 {
+        if self.resources.is_volume_in_memory { self.volume() } else { 0 }
+    }
+
+    /// The memory that the node may use, apart from very large requests, connections, and
+    /// replicated tables.
     pub fn memory_bytes(&self) -> u64 {
-        let files = if self.resources.is_volume_in_memory { self.volume() } else { 0 };
-        self.process_bytes().saturating_add(files)
+        self.process_bytes().saturating_add(self.file_bytes())
+    }
+
+    /// The memory that is left for the process.
+    pub fn process_limit(&self) -> Option<u64> {
+        Some(self.resources.memory?.saturating_sub(self.file_bytes()))
     }
 
     /// The sizes that `check-config` prints, by their names there.

@@ -80,10 +80,10 @@ pub(crate) fn boot_id() -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// The virtual and the resident memory.
-pub(crate) fn memory_bytes() -> Option<[u64; 2]> {
+/// The virtual memory, the resident memory, and the part of the latter that belongs to files.
+pub(crate) fn memory_bytes() -> Option<[u64; 3]> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     let page = u64::try_from(sysconf(SysconfVar::PAGE_SIZE).ok()??).ok()?;
     let mut sizes = text.split(' ').map(|pages| Some(pages.parse::<u64>().ok()? * page));
-    Some([sizes.next()??, sizes.next()??])
+    Some([sizes.next()??, sizes.next()??, sizes.next()??])
 }

@@ -57,8 +57,8 @@ pub(crate) fn boot_id() -> Option<String> {
     Some(CStr::from_bytes_until_nul(&text).ok()?.to_str().ok()?.to_ascii_lowercase())
 }
 
-/// The virtual and the resident memory.
-pub(crate) fn memory_bytes() -> Option<[u64; 2]> {
+/// The virtual and the resident memory. The part that belongs to files is unknown, and counts as 0.
+pub(crate) fn memory_bytes() -> Option<[u64; 3]> {
     // SAFETY: `proc_taskinfo` consists of integers.
     let mut task: libc::proc_taskinfo = unsafe { std::mem::zeroed() };
     let len = size_of_val(&task) as libc::c_int;
@@ -69,7 +69,7 @@ pub(crate) fn memory_bytes() -> Option<[u64; 2]> {
     if written != len {
         return None;
     }
-    Some([task.pti_virtual_size, task.pti_resident_size])
+    Some([task.pti_virtual_size, task.pti_resident_size, 0])
 }
 
 /// Reads a setting of the kernel, and pads it with zeros.

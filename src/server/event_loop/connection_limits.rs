@@ -1,0 +1,156 @@
+//! [`ConnectionLimits`]: bounds the memory of the connections themselves.
+//!
+//! A fixed number of connections would either refuse idle clients while memory is free, or let busy
+//! ones get the process killed. So connections may use whatever the process really has left:
+//!
+//! | The process uses more than | and connections take | Then |
+//! |---|---|---|
+//! | 3/4 of its memory | their [share](super::reloading::Limits::connection_bytes) | A new one must replace another |
+//! | 7/8 of its memory | twice their share | Connections of one share are closed |
+//!
+//! Invariant: whatever else fills the memory, connections keep their share.
+
+use super::client_table::Clients;
+use super::context::Context;
+use crate::clients::client::{Client, ClientKey, SOCKET_BYTES};
+use crate::clients::connection::Connection;
+use crate::observation::counters::CloseReason;
+use crate::observation::limit_hits::Limit;
+use beachdb_base::Nanos;
+use beachdb_base::limits::reserve_for_others;
+use beachdb_node::Event;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+
+/// The buffers of an HTTP/2 connection take up to twice this much, even if it is idle.
+const OUTPUT_PER_HTTP2: usize = 20 << 10;
+/// A connection without a login counts as this many. It cannot count as more than all others,
+/// because every new connection begins without a login.
+const NO_LOGIN_WEIGHT: u64 = 8;
+
+/// Closes the connections for which there is no memory.
+#[derive(Default)]
+pub(super) struct ConnectionLimits {
+    /// An upper bound on the number of HTTP/2 connections. They are counted only if it exceeds the
+    /// limit.
+    http2_bound: usize,
+}
+
+impl ConnectionLimits {
+    /// A connection has begun to use HTTP/2.
+    pub const fn note_http2(&mut self) {
+        self.http2_bound += 1;
+    }
+
+    /// Called once per turn.
+    pub fn enforce(&mut self, cx: &mut Context, clients: &mut Clients) {
+        self.limit_http2(cx, clients);
+        limit_memory(cx, clients);
+    }
+
+    /// Allows one HTTP/2 connection for each [`OUTPUT_PER_HTTP2`] of the memory for replies.
+    fn limit_http2(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let most = cx.limits.memory.output_bytes / OUTPUT_PER_HTTP2;
+        if self.http2_bound <= most {
+            return;
+        }
+
+        let ranked = rank(cx.now, clients, most, Connection::is_http2);
+        self.http2_bound = ranked.len().min(most);
+
+        let error = no_memory("the server has no memory for more HTTP/2 connections");
+        for key in ranked.into_iter().skip(most) {
+            let Client { connection, caller, .. } = &mut clients[key];
+            if cx.hit(Limit::Http2Connections, caller.address) {
+                log::warn!(
+                    "clients: closed an HTTP/2 connection, raise request-memory to allow more client={} limit={most}",
+                    caller.address
+                );
+            }
+            connection.refuse(cx.now, &error);
+            cx.counters.refused += 1;
+            clients.note_output(key);
+        }
+    }
+}
+
+/// Whether a further connection lacks memory.
+pub(super) fn lacks_memory(cx: &mut Context, clients: &Clients) -> bool {
+    clients.buffer_bytes() >= cx.limits.connection_bytes
+        && cx.memory_gauge.exceeds(cx.now, heap_limit(cx, clients, 6))
+}
+
+/// The size of the heap at which the process and its sockets use this many eighths of the memory.
+fn heap_limit(cx: &Context, clients: &Clients, eighths: u64) -> u64 {
+    (cx.limits.process_bytes / 8 * eighths).saturating_sub((clients.len() * SOCKET_BYTES) as u64)
+}
+
+/// Closes some connections before the kernel would kill the process. They were accepted while there
+/// was room, but their buffers and the caches have grown since.
+fn limit_memory(cx: &mut Context, clients: &mut Clients) {
+    let share = cx.limits.connection_bytes;
+    if clients.buffer_bytes() / 2 < share
+        || !cx.memory_gauge.surely_exceeds(cx.now, heap_limit(cx, clients, 7))
+    {
+        return;
+    }
+
+    let kept_bytes = clients.buffer_bytes() - share;
+    let error = no_memory("the server has no memory for this connection");
+    for key in rank(cx.now, clients, clients.len(), |_| true).into_iter().rev() {
+        if clients.buffer_bytes() <= kept_bytes {
+            return;
+        }
+        let Client { connection, caller, socket, .. } = &clients[key];
+        if cx.hit(Limit::ConnectionMemory, caller.address) {
+            log::warn!(
+                "clients: closed connections for lack of memory, give the node more memory to allow more client={} connections={}",
+                caller.address,
+                clients.len()
+            );
+        }
+        cx.counters.refused += 1;
+
+        // The error would claim that the native requests in flight were not applied.
+        if socket.is_handshaking() || !connection.speaks_etcd() && connection.idle_since().is_none()
+        {
+            clients.close(cx, key, CloseReason::Killed);
+        } else {
+            clients.refuse(cx.now, key, &error);
+            cx.step(cx.now, Event::ConnectionClosed { conn: key.number() });
+        }
+    }
+}
+
+fn no_memory(message: &str) -> ErrorReply {
+    ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message)
+}
+
+/// The connections that count against a limit of `most`. The last one is closed first.
+///
+/// The user with the most connections loses the one that has been idle the longest. If none is
+/// idle, the newest ones follow. An older busy one comes before them only if its user has almost
+/// all connections.
+fn rank(
+    now: Nanos,
+    clients: &Clients,
+    most: usize,
+    counts: impl Fn(&Connection) -> bool,
+) -> Vec<ClientKey> {
+    let by_user = clients.sum_by_user(|connection| counts(connection).into());
+    let rank = |(key, client): (ClientKey, &Client)| {
+        let count = by_user[&client.caller.user];
+        let has_login = client.caller.user.is_some();
+        let is_heavy = count as usize + reserve_for_others(count as usize, most) > most;
+        let is_idle = client.connection.idle_since().is_some();
+        let may_close = is_idle || (has_login && is_heavy);
+        if !may_close {
+            return (0, false, client.socket.opened_at().0, key);
+        }
+        let weight = if has_login { 1 } else { NO_LOGIN_WEIGHT };
+        (count * weight, is_idle, client.connection.silence(now), key)
+    };
+    let counted = clients.iter().filter(|(_, it)| !it.refused && counts(&it.connection));
+    let mut ranked: Vec<_> = counted.map(rank).collect();
+    ranked.sort_unstable();
+    ranked.into_iter().map(|(.., key)| key).collect()
+}

@@ -1,0 +1,105 @@
+//! A process that is short of memory. The loop measures the real heap, so the tests change its limits.
+
+use super::*;
+
+/// Runs turns until `done`.
+fn turn_until(it: &mut EventLoop, clock: &sim::SimClock, done: impl Fn(&EventLoop) -> bool) {
+    let is_done = (0..5_000).any(|_| {
+        let events = events_of(it);
+        it.turn(clock.now(), &events).unwrap();
+        done(it)
+    });
+    assert!(is_done);
+}
+
+/// Connects a client that sends `request`, and waits until the loop has decided about it.
+fn add(loop_: &mut Assembled, clock: &sim::SimClock, request: Request<'_>) -> Client {
+    let handled = |it: &EventLoop| it.cx.counters.requests + it.cx.counters.refused;
+    let before = handled(&loop_.it);
+    let mut client = Client::connect(loop_.listen).unwrap();
+    client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    send(&mut client, request, 1);
+    clock.advance(1_000_000);
+    turn_until(&mut loop_.it, clock, |it| handled(it) > before);
+    client
+}
+
+/// A loop whose share is two connections. Its first client waits for a reply.
+fn with_share_of_two(clock: &sim::SimClock) -> (Assembled, Client) {
+    let mut loop_ = by_hand(clock);
+    let first = add(&mut loop_, clock, GET);
+    loop_.it.cx.limits.connection_bytes = 2 * loop_.it.clients.buffer_bytes();
+    (loop_, first)
+}
+
+const REFUSED: Option<(u64, u32)> = Some((0, ErrorCode::TooManyConnections.status()));
+
+/// Guarantee: M16
+#[test]
+fn short_memory_refuses_only_connections_beyond_their_share() {
+    let clock = sim::SimClock::new();
+    let (mut loop_, _first) = with_share_of_two(&clock);
+    loop_.it.cx.limits.process_bytes = 0;
+    let mut second = add(&mut loop_, &clock, Request::Ping);
+    assert_eq!(hear(&mut second), Some((1, 0)));
+    assert_eq!(hear(&mut add(&mut loop_, &clock, Request::Ping)), REFUSED);
+
+    // An idle client makes room.
+    clock.advance(10_000_000_000);
+    let mut third = add(&mut loop_, &clock, Request::Ping);
+    assert_eq!(hear(&mut third), Some((1, 0)));
+    assert_eq!(hear(&mut second), Some((0, ErrorCode::IdleTimeout.status())));
+
+    loop_.it.cx.limits.process_bytes = u64::MAX;
+    assert_eq!(hear(&mut add(&mut loop_, &clock, Request::Ping)), Some((1, 0)));
+}
+
+/// Guarantee: M16
+#[test]
+fn short_memory_closes_idle_connections_and_then_the_newest() {
+    let clock = sim::SimClock::new();
+    let (mut loop_, _first) = with_share_of_two(&clock);
+    let mut idle = add(&mut loop_, &clock, Request::Ping);
+    assert_eq!(hear(&mut idle), Some((1, 0)));
+    let [_older, _old, mut newest] = [(); 3].map(|()| add(&mut loop_, &clock, GET));
+
+    let Assembled { it, small, .. } = &mut loop_;
+    it.cx.limits.process_bytes = 0;
+    turn_until(it, &clock, |it| it.cx.counters.refused > 0);
+    assert_eq!(hear(&mut idle), REFUSED);
+    assert_eq!(hear(&mut newest), None, "its request has an unknown outcome");
+
+    // The memory is still short, but the others take less than twice their share.
+    drop(idle);
+    clock.advance(1_000_000_000);
+    turn_until(it, &clock, |it| it.clients.len() == 3);
+    assert_eq!((it.cx.counters.refused, small.borrow().closed), (2, 2));
+}
+
+/// Guarantee: M4
+#[test]
+fn stalled_request_refuses_large_ones_only_until_the_frame_timeout() {
+    let clock = sim::SimClock::new();
+    let Assembled { mut it, listen, .. } = by_hand(&clock);
+    it.cx.limits.memory.queued_bytes = 8 << 10;
+    let mut batch = beachdb_base::batch::WriteBatch::new();
+    batch.put(b"k", &vec![7; 100 << 10]).unwrap();
+    let write = Request::Write { opcode: Opcode::Write, batch: testkit::batch_ref(&batch) };
+    let frame = encoded(write, [1]);
+    let begin = |it: &mut EventLoop, kib: usize| {
+        let read = it.cx.counters.bytes_in + (kib << 10) as u64;
+        let mut client = Client::connect(listen).unwrap();
+        client.write_all(&frame[..kib << 10]).unwrap();
+        turn_until(it, &clock, |it| it.cx.counters.bytes_in == read);
+        client
+    };
+
+    let mut stalled = begin(&mut it, 40);
+    assert_eq!(hear(&mut begin(&mut it, 30)), Some((1, ErrorCode::Busy.status())));
+
+    clock.advance(PATIENT.frame + 1);
+    turn_until(&mut it, &clock, |it| it.cx.counters.timeouts > 0);
+    let _next = begin(&mut it, 30);
+    assert_eq!(hear(&mut stalled).map(|(_, status)| status), Some(ErrorCode::SlowFrame.status()));
+    assert_eq!((it.clients.input_bytes(), it.cx.counters.skipped_frames), (30 << 10, 1));
+}
