@@ -35,6 +35,7 @@ mod renewals;
 mod renumber;
 mod restarts;
 mod roles;
+mod rooms;
 mod roster;
 mod sessions;
 mod space;

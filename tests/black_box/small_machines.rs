@@ -5,6 +5,8 @@ use beachdb::base::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
 use beachdb::proto::{Effect, ErrorCode, Opcode, Request, Response};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use testkit::cgroup::MemoryCgroup;
 use testkit::cluster::{Cluster, Place};
@@ -151,6 +153,43 @@ fn largest_request_is_exempt_from_the_lower_limit_of_a_small_node() {
     stalled.reply().written();
 }
 
+/// Opens an HTTP/2 connection. Returns `None` if the node refuses it.
+fn connect_http2(daemon: &Daemon) -> Option<TcpStream> {
+    const SETTINGS: u8 = 4;
+    let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
+    socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
+    socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").ok()?;
+    let mut head = [0; 9];
+    socket.read_exact(&mut head).ok()?;
+    (head[3] == SETTINGS && head[5..] == [0; 4]).then_some(socket)
+}
+
+/// Guarantee: M16
+#[test]
+#[ignore = "long"]
+fn connections_may_use_the_memory_that_is_really_free() {
+    testkit::raise_open_file_limit();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--memory", "48MiB"]);
+    let mut first = daemon.connect();
+    let mut crowd = Vec::new();
+    while let Some(socket) = connect_http2(&daemon) {
+        first.ask(&Request::Ping);
+        crowd.push(socket);
+        assert!(crowd.len() < 2_500, "this many connections take more than the memory");
+    }
+    let share = 48 * 1_024 / 8 / 38;
+    assert!(crowd.len() > 3 * share, "{}", crowd.len());
+    assert!(metric(&daemon, "beachd_limit_hits_total{limit=\"connection_memory\"}") > 0.0);
+
+    // The newest connections stay, so the freed memory is in the middle of the heap.
+    let left = crowd.len() / 2;
+    crowd.drain(..left);
+    wait_until("the node accepts connections again", || connect_http2(&daemon).is_some());
+    crowd.extend((0..left / 2).map(|_| connect_http2(&daemon).expect("there is memory")));
+    first.put(b"k", b"v").written();
+}
+
 #[test]
 #[ignore = "long"]
 fn directory_of_a_large_machine_serves_in_128_mib() {
@@ -255,12 +294,16 @@ fn cluster_with_small_follower(disk: &SmallDisk) -> Cluster {
     let mut cluster = Cluster::at([vec![], vec![], disk.wrap()].map(Place::wrapped));
     cluster.nodes[2].data = disk.at().to_owned();
     cluster.nodes[2].own = ["--memory", "128MiB"].map(str::to_owned).to_vec();
+    form_under_node_1(&mut cluster);
+    cluster
+}
+
+fn form_under_node_1(cluster: &mut Cluster) {
     cluster.be_patient();
     cluster.form();
     if cluster.leader() != 1 {
         assert_eq!(cluster.ctl(&["transfer-leader", "1"]).code, Some(0));
     }
-    cluster
 }
 
 #[test]
@@ -284,6 +327,7 @@ fn small_follower_applies_the_largest_entries_of_a_large_leader() {
     assert!(cluster.get(3, b"a") == Some(largest_value(7)));
 }
 
+/// Guarantee: F7
 #[test]
 #[ignore = "long"]
 fn small_follower_that_the_majority_needs_does_not_stop_the_writes() {
@@ -301,11 +345,50 @@ fn small_follower_that_the_majority_needs_does_not_stop_the_writes() {
     wait_until("the node has measured its disk", || free() < 23 * MIB);
     assert!(free() > 16 * MIB, "{}", free());
 
-    // The follower first tries to make room, so these writes may time out.
+    // Node 3 reports its room several times during this silence.
+    let silence_ms = || {
+        let status = cluster.node(1).status()?;
+        let peers = status["health"]["peers"].as_array()?;
+        peers.iter().find(|peer| peer["node"] == 2)?["unanswered_ms"].as_u64()
+    };
+    let measured_ms = silence_ms().expect("node 2 is a member");
+    wait_until("the leader has a new report", || silence_ms() > Some(measured_ms + 3_000));
+
+    // The leader first expects node 2 back, and replies `BUSY`.
     let mut leader = cluster.node(1).connect();
-    leader.write(&largest_batch(0));
-    wait_until("a delete commits", || !matches!(leader.delete(b"a").response, Response::Error(_)));
-    assert!(metric(cluster.daemon(1), "beachd_last_sequence") >= 3.0, "the large write is missing");
+    let large = largest_batch(0);
+    wait_until("node 2 counts as gone", || leader.write(&large).error() == ErrorCode::NoSpace);
+    leader.put(b"small", b"1").written();
+    leader.delete(b"small").written();
+
+    disk.empty();
+    wait_until("the write fits", || !matches!(leader.write(&large).response, Response::Error(_)));
+}
+
+/// Guarantee: F7
+#[test]
+#[ignore = "long"]
+fn small_majority_takes_the_largest_entries_that_fit() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let disks = ["second", "third"].map(|name| or_skip(SmallDisk::new(&dir.path().join(name), 64)));
+    let [Some(second), Some(third)] = &disks else { return };
+    let mut cluster = Cluster::at([vec![], second.wrap(), third.wrap()].map(Place::wrapped));
+    cluster.nodes[1].data = second.at().to_owned();
+    cluster.nodes[2].data = third.at().to_owned();
+    form_under_node_1(&mut cluster);
+
+    // The history of these overwrites exceeds the volumes.
+    let mut leader = cluster.node(1).connect();
+    for round in 0..8 {
+        let value = largest_value(round);
+        wait_until("the write fits", || match leader.put(b"a", &value).response {
+            Response::Error(e) if e.effect == Effect::NotApplied => false,
+            Response::Written { .. } => true,
+            other => panic!("{other:?}"),
+        });
+    }
+    cluster.settle();
+    assert!(cluster.get(3, b"a") == Some(largest_value(7)));
 }
 
 /// Guarantee: F2

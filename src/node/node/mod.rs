@@ -330,6 +330,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Takes a member's pulse. `is_returned` means that it arrived on a link that this node dialed.
     pub fn receive_pulse(&mut self, now: Nanos, from: ReplicaId, pulse: Pulse, is_returned: bool) {
         self.router.health.receive(now, from, pulse, is_returned);
+        self.router.cx.rooms.receive(now, &self.router.cx.replica, from, &pulse);
+        if self.router.cx.replica.raft().leader() == Some(from) {
+            let wanted_bytes = pulse.room.map_or(0, |room| room.wanted_bytes);
+            self.router.cx.replica.space.make_room_for(from, wanted_bytes);
+        }
         self.router.cx.replica.set_timeout_of(from, pulse.election_timeout_ns);
         self.router.cx.replica.set_idle(from, pulse.is_idle);
         if let Some(digest) = pulse.digest {

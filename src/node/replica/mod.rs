@@ -1086,6 +1086,11 @@ impl Replica {
         self.space.has_room_for((bytes + self.core.raft.uncommitted_bytes()) as u64)
     }
 
+    /// See [`Space::room_for_puts`].
+    pub fn room_for_puts(&self) -> u64 {
+        self.space.room_for_puts(&self.core)
+    }
+
     pub fn key_counts(&self) -> usage::KeyCounts {
         self.apply.deleted_keys.key_counts(&self.core)
     }

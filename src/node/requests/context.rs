@@ -13,6 +13,7 @@ use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
 use crate::requests::freshness::Freshness;
 use crate::requests::leadership::Leadership;
 use crate::requests::reads::size::ReadSize;
+use crate::requests::rooms::Rooms;
 use crate::{FatalError, LinkStatus};
 use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::{Nanos, ReplicaId};
@@ -35,6 +36,7 @@ pub(crate) struct Context {
     pub routers: Routers,
     pub leadership: Leadership,
     pub freshness: Freshness,
+    pub rooms: Rooms,
     /// A majority of the voters syncs its log within this time; 0 if that is unknown.
     pub quorum_sync_ns: u64,
     /// The round trip to the most distant member, without queues; 0 if that is unknown.
@@ -73,6 +75,7 @@ impl Context {
             routers: Routers::default(),
             leadership: Leadership::default(),
             freshness: Freshness::default(),
+            rooms: Rooms::default(),
             quorum_sync_ns: 0,
             route_ns: 0,
             commit_route_ns: 0,

@@ -47,6 +47,7 @@ pub mod freshness;
 pub mod leadership;
 pub mod leases;
 pub mod reads;
+pub mod rooms;
 pub mod txns;
 pub mod watches;
 pub mod writes;

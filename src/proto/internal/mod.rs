@@ -16,8 +16,8 @@ mod reply;
 pub use crate::inline::hint::ScanHint;
 pub use crate::peer::notice::{FEATURE_NOTICES, Notice};
 pub use crate::peer::pulse::{
-    Digest, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_PULSES, FEATURE_STRAIN, FEATURE_TIMEOUTS, Mark,
-    Pulse, Strain,
+    Digest, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_PULSES, FEATURE_ROOM, FEATURE_STRAIN,
+    FEATURE_TIMEOUTS, Mark, Pulse, Room, Strain,
 };
 pub use crate::peer::survey::{Asker, Founding, Survey, SurveyReply};
 pub use command::{Command, History, Operation, TxnCommand, WatchCommand};

@@ -18,6 +18,17 @@ pub const FEATURE_STRAIN: u64 = 1 << 28;
 pub const FEATURE_TIMEOUTS: u64 = 1 << 30;
 /// The bit in HELLO by which a node accepts a pulse with [`Pulse::is_idle`].
 pub const FEATURE_IDLE: u64 = 1 << 31;
+/// The bit in HELLO by which a node accepts a pulse with a [`Room`].
+pub const FEATURE_ROOM: u64 = 1 << 32;
+
+/// The disk space that a member has for puts, and the space that a leader needs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Room {
+    /// The bytes of puts that it can store after its last applied entry.
+    pub bytes: u64,
+    /// The size of a large put that it has recently refused for its followers' sake; 0: none.
+    pub wanted_bytes: u64,
+}
 
 /// The worst conditions that a follower's clients have recently had.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -100,6 +111,8 @@ pub struct Pulse {
     pub strain: Option<Strain>,
     /// Only a node with [`FEATURE_TIMEOUTS`] sends or receives it, and only after a strain.
     pub election_timeout_ns: Option<u64>,
+    /// Only a node with [`FEATURE_ROOM`] sends or receives it, and only after an election timeout.
+    pub room: Option<Room>,
 }
 
 impl Pulse {
@@ -130,6 +143,9 @@ impl Pulse {
         }
         if let Some(ns) = self.strain.and(self.election_timeout_ns) {
             out.extend_from_slice(&ns.to_be_bytes());
+            if let Some(Room { bytes, wanted_bytes }) = self.room {
+                out.extend_from_slice([bytes, wanted_bytes].map(u64::to_be_bytes).as_flattened());
+            }
         }
         open.finish(out)
     }
@@ -155,9 +171,13 @@ impl Pulse {
             }
             None => (None, further),
         };
-        let election_timeout_ns = match further {
-            [] => None,
-            [row] if strain.is_some() => Some(u64::from_be_bytes(*row)),
+        let (election_timeout_ns, room) = match (strain, further) {
+            (_, []) => (None, None),
+            (Some(_), [row]) => (Some(u64::from_be_bytes(*row)), None),
+            (Some(_), &[timeout, bytes, wanted]) => {
+                let [ns, bytes, wanted_bytes] = [timeout, bytes, wanted].map(u64::from_be_bytes);
+                (Some(ns), Some(Room { bytes, wanted_bytes }))
+            }
             _ => return None,
         };
         let [
@@ -192,6 +212,7 @@ impl Pulse {
             digest,
             strain,
             election_timeout_ns,
+            room,
         })
     }
 }
@@ -219,6 +240,7 @@ mod tests {
             digest: None,
             strain: None,
             election_timeout_ns: None,
+            room: None,
         };
         let mut bytes = Vec::new();
         pulse.encode(&mut bytes).unwrap();
@@ -245,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn strain_and_timeout_are_last_with_or_without_a_digest() {
+    fn strain_timeout_and_room_are_last_with_or_without_a_digest() {
         for digest in [None, Some(Digest::default())] {
             let strain = Some(Strain { delay_ns: 1, loss_percent: 2 });
             let pulse = Pulse { digest, strain, election_timeout_ns: Some(3), ..Pulse::default() };
@@ -256,6 +278,13 @@ mod tests {
             let earlier = Pulse { election_timeout_ns: None, ..pulse };
             assert_eq!(Pulse::decode(&bytes[..bytes.len() - 8]), Some(earlier));
             assert_eq!(Pulse::decode(&bytes[..bytes.len() - 16]), None);
+
+            let with_room = Pulse { room: Some(Room { bytes: 4, wanted_bytes: 5 }), ..pulse };
+            let mut longer = Vec::new();
+            with_room.encode(&mut longer).unwrap();
+            assert!(longer.ends_with([1, 2, 3, 4, 5].map(u64::to_be_bytes).as_flattened()));
+            assert_eq!(Pulse::decode(&longer), Some(with_room));
+            assert_eq!(Pulse::decode(&longer[..longer.len() - 8]), None);
         }
     }
 }

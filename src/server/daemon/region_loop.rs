@@ -186,7 +186,8 @@ impl RegionLoop {
                 | beachdb_proto::internal::FEATURE_DIGESTS
                 | beachdb_proto::internal::FEATURE_STRAIN
                 | beachdb_proto::internal::FEATURE_TIMEOUTS
-                | beachdb_proto::internal::FEATURE_IDLE,
+                | beachdb_proto::internal::FEATURE_IDLE
+                | beachdb_proto::internal::FEATURE_ROOM,
             expectations: place.opening.expectations.clone(),
         };
         let jobs = Arc::clone(&env.jobs);

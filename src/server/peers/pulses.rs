@@ -8,7 +8,8 @@ use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
 use beachdb_node::internal::{OutgoingPulse, TcpQuality};
 use beachdb_proto::internal::{
-    FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_PULSES, FEATURE_STRAIN, FEATURE_TIMEOUTS, Pulse,
+    FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_PULSES, FEATURE_ROOM, FEATURE_STRAIN, FEATURE_TIMEOUTS,
+    Pulse,
 };
 use beachdb_proto::peer::Lane;
 
@@ -26,6 +27,7 @@ impl Peers {
             let strain = pulse.strain.filter(|_| features & FEATURE_STRAIN != 0);
             let election_timeout_ns =
                 pulse.election_timeout_ns.filter(|_| features & FEATURE_TIMEOUTS != 0);
+            let room = pulse.room.filter(|_| features & FEATURE_ROOM != 0);
             let is_idle = pulse.is_idle && features & FEATURE_IDLE != 0;
             if let Some(socket) = self.sockets.get_mut(&token) {
                 socket.link.send_pulse(&Pulse {
@@ -33,6 +35,7 @@ impl Peers {
                     digest,
                     strain,
                     election_timeout_ns,
+                    room,
                     ..pulse
                 });
                 self.mark_dirty(token);

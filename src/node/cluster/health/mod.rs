@@ -29,7 +29,7 @@ use crate::replica::lifecycle::{Cause, Unhealthy};
 use crate::requests::Requests;
 use crate::requests::context::Context;
 use beachdb_base::{Nanos, NodeId, ReplicaId, Term};
-use beachdb_proto::internal::{FEATURE_PULSES, Pulse, Strain};
+use beachdb_proto::internal::{FEATURE_PULSES, Pulse, Room, Strain};
 use beachdb_raft::Event;
 use contact::{Contact, ContactStatus};
 use fault::Fault;
@@ -453,6 +453,10 @@ impl Health {
             is_idle: cx.admission.admitted() == self.admitted && !cx.admission.anybody_waits(),
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
             election_timeout_ns: Some(timeout_ns),
+            room: Some(Room {
+                bytes: replica.room_for_puts(),
+                wanted_bytes: cx.rooms.wanted_bytes(now),
+            }),
             digest: Some(replica.apply.checksum.digest()),
             strain: Some(Strain { delay_ns: self.delays.max(), loss_percent: self.losses.max() }),
             ..Pulse::default()

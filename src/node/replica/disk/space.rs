@@ -33,6 +33,10 @@
 //! a new leader. After five seconds, it logs the entry anyway if that has not been committed
 //! without it.
 //!
+//! A dropped put blocks all later entries. So each follower reports its room, and the leader
+//! [refuses](crate::requests::rooms) a put that the majority would drop. Its followers then free
+//! space, as if they had dropped the put.
+//!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
 //! Reads continue in all three states, and each state ends without a restart. Entries that were
@@ -56,7 +60,7 @@ use crate::replica::log_store::Log;
 use crate::replica::raft::unapplied_entries;
 use crate::{Action, FatalError};
 use beachdb_base::recorder::TraceEvent;
-use beachdb_base::{LogIndex, Nanos, Term};
+use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::{Completion, Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::message::Append;
 use beachdb_raft::{Entry, IoId};
@@ -82,6 +86,8 @@ pub(crate) struct Space {
     needed_bytes: u64,
     /// The large entry for which this follower lacks room.
     awaited: Option<Awaited>,
+    /// The leader that has refused a large put, and the free space that this put needs.
+    wanted: Option<(ReplicaId, u64)>,
     /// Whether the applied data should be flushed, because that may free space.
     flush: bool,
     /// Whether a measurement was ever attempted.
@@ -144,6 +150,10 @@ impl Free {
     }
 }
 
+fn memtable_bytes(core: &Core) -> u64 {
+    core.machine.engine_stats().map_or(0, |stats| stats.memtable_bytes + stats.frozen_bytes)
+}
+
 /// The result of the job that runs every second.
 struct Check {
     free: IoResult<Free>,
@@ -160,6 +170,7 @@ impl Space {
             reserve: Reserve::new(reserve_bytes),
             needed_bytes: LEAST_NEEDED_BYTES,
             awaited: None,
+            wanted: None,
             flush: false,
             was_checked: false,
             log_full: false,
@@ -223,9 +234,8 @@ impl Space {
         if self.is_low_for_long {
             self.reserve.forget_added();
         }
-        if let Some(awaited) = self.awaited {
-            self.reserve.add(awaited.bytes.saturating_sub(self.reserve.bytes()));
-        }
+        let needed = self.awaited.map(|it| it.bytes).max(self.wanted.map(|(_, bytes)| bytes));
+        self.reserve.add(needed.unwrap_or(0).saturating_sub(self.reserve.bytes()));
         self.reserve.measured(bytes);
         self.reserve.measured_inodes(inodes);
         self.flush = self.is_low();
@@ -244,7 +254,49 @@ impl Space {
     pub fn log_must_not_grow(&self) -> bool {
         let reserve = self.reserve.usual_bytes();
         self.free_bytes().is_some_and(|free| free < reserve / 2)
-            && self.logged_while_low > reserve.min(self.needed_bytes) / 8
+            && self.logged_while_low > self.low_log_bytes()
+    }
+
+    /// What the log may always write after the space has become low.
+    fn low_log_bytes(&self) -> u64 {
+        self.reserve.usual_bytes().min(self.needed_bytes) / 8
+    }
+
+    /// The bytes of further puts that this follower would not drop. It
+    /// leaves a margin before [`Space::log_must_not_grow`], because deletes must not get stuck
+    /// behind a put.
+    pub fn room_for_puts(&self, core: &Core) -> u64 {
+        let Some(free) = self.free_now(core) else { return u64::MAX };
+        let before_stop = free.saturating_sub(self.kept_from_puts());
+        let in_any_case = (self.low_log_bytes() / 4 * 3).saturating_sub(self.logged_while_low);
+        let flushable = free.saturating_sub(memtable_bytes(core)) / 2;
+        before_stop.max(in_any_case).min(flushable.max(LARGE_WRITE_BYTES as u64 - 1))
+    }
+
+    const fn kept_from_puts(&self) -> u64 {
+        self.reserve.usual_bytes() / 8 * 5
+    }
+
+    /// The `leader` has refused a put of `bytes`, or none if that is 0. This follower counts as low
+    /// while it lacks room for the put, so that it frees space for the client's next attempt.
+    pub fn make_room_for(&mut self, leader: ReplicaId, bytes: u64) {
+        let free_bytes = bytes.saturating_add(bytes.max(self.kept_from_puts()));
+        let wanted = (bytes > 0 && self.reserve.usual_bytes() > 0).then_some((leader, free_bytes));
+        if std::mem::replace(&mut self.wanted, wanted).is_some() && wanted.is_none() {
+            self.reserve.cancel_added();
+        }
+    }
+
+    /// The measured free space without what was written since; `None` if there is no reserve.
+    fn free_now(&self, core: &Core) -> Option<u64> {
+        let measured = self.free_bytes().filter(|_| self.reserve.usual_bytes() > 0)?;
+        let written = self.written_bytes(core).saturating_sub(self.written_before_measurement);
+        Some(measured.saturating_sub(written))
+    }
+
+    /// The bytes that the log has written since the start.
+    pub const fn all_logged_bytes(&self) -> u64 {
+        self.all_logged_bytes
     }
 
     /// Whether `bytes` of further entries can be logged and flushed. The reserve of a small volume
@@ -257,16 +309,9 @@ impl Space {
     /// Whether a follower can log and flush an append that has this `large` entry. If not, it
     /// raises its reserve to the needed space, so that it counts as low and frees space.
     pub fn await_room(&mut self, core: &Core, term: Term, append: &Append, large: &Entry) -> bool {
-        let Some(measured) = self.free_bytes().filter(|_| self.reserve.usual_bytes() > 0) else {
-            return true;
-        };
-        let written = self.written_bytes(core).saturating_sub(self.written_before_measurement);
-        let free = measured.saturating_sub(written);
-
+        let Some(free) = self.free_now(core) else { return true };
         let bytes_of = |all: &[Entry]| all.iter().map(|it| it.payload.len() as u64).sum::<u64>();
-        let engine = core.machine.engine_stats();
-        let unflushed = bytes_of(&unapplied_entries(core))
-            + engine.map_or(0, |stats| stats.memtable_bytes + stats.frozen_bytes);
+        let unflushed = bytes_of(&unapplied_entries(core)) + memtable_bytes(core);
         let logged = bytes_of(&append.entries);
         let bytes = 2 * logged + unflushed;
         if free >= bytes {
@@ -393,6 +438,9 @@ impl Space {
                 self.awaited = None;
                 self.reserve.cancel_added();
             }
+        }
+        if let Some((leader, _)) = self.wanted.filter(|it| core.raft.leader() != Some(it.0)) {
+            self.make_room_for(leader, 0);
         }
         self.note_read_only(core, now);
         if now >= self.check_at() {

@@ -10,6 +10,7 @@ use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::barrier;
 use crate::requests::context::Context;
+use crate::requests::rooms::Shortage;
 use crate::types::{
     FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER, FEATURE_UNICODE_NAMES,
 };
@@ -24,6 +25,9 @@ use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{Effect, ErrorCode};
+
+/// About the time until the followers report their room again.
+const ROOM_RETRY_MS: u32 = 100;
 
 /// The writes that come before a new one, and are not applied yet.
 pub(super) struct Backlog<'a> {
@@ -45,8 +49,10 @@ pub(super) fn check(
     batch: &BatchRef<'_>,
     txn: Option<&Txn>,
 ) -> Result<(), Refusal> {
-    check_uncommitted(cx, arrival.user, batch, backlog.turn_bytes + backlog.proposal_bytes)?;
+    let ahead = backlog.turn_bytes + backlog.proposal_bytes;
+    check_uncommitted(cx, arrival.user, batch, ahead)?;
     check_space(cx, batch, txn)?;
+    check_room_of_majority(cx, batch, txn, ahead)?;
     barrier::check_write(cx, batch.as_bytes())?;
     backlog.throttle.check(cx, arrival, batch.as_bytes().len(), backlog.turn_bytes)?;
     if let Some(txn) = txn {
@@ -172,6 +178,37 @@ pub(super) fn check_space(
         return Ok(());
     }
     Err(cx.refuse_no_space(Effect::NotApplied, message))
+}
+
+/// Refuses a put that a majority of the voters could not store.
+fn check_room_of_majority(
+    cx: &mut Context,
+    batch: &BatchRef<'_>,
+    txn: Option<&Txn>,
+    ahead: usize,
+) -> Result<(), Refusal> {
+    let bytes = batch.as_bytes().len();
+    let has_puts =
+        || txn.map_or_else(|| batch.internal().is_none() && !batch.needs_no_space(), Txn::has_puts);
+    let shortage = cx.rooms.shortage(cx.now, &cx.replica, ahead, bytes);
+    let Some(shortage) = shortage.filter(|_| has_puts()) else { return Ok(()) };
+
+    cx.rooms.note_refusal(cx.now, bytes);
+    Err(match shortage {
+        Shortage::Passing(node) => {
+            let message = format!(
+                "the majority needs node {node}, whose disk has no room for this write yet"
+            );
+            cx.admission.busy(Effect::NotApplied, BusyReason::Commit, ROOM_RETRY_MS, message)
+        }
+        Shortage::Lasting(node) => {
+            let message = format!(
+                "the majority needs node {node}, whose disk has no room for a write of {bytes} \
+                 bytes; reads and deletes still work"
+            );
+            cx.refuse_no_space(Effect::NotApplied, message)
+        }
+    })
 }
 
 /// Every member must support range deletes. The limit on live ones is checked here, because the

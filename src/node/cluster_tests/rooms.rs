@@ -1,0 +1,168 @@
+//! A leader with much space, and followers with little.
+
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+/// Three nodes that exchange pulses. Returns the leader, and the two followers.
+fn with_reserve_of_8_mib() -> (Cluster, u64, [u64; 2]) {
+    let (mut cluster, leader) = Cluster::with_leader(3, |config| {
+        config.memtable_bytes = MIB as usize;
+        config.segment_bytes = MIB;
+        config.reserve_bytes = 8 * MIB;
+    });
+    (1..=3).for_each(|node| cluster.driver(node).node.watch_health(false));
+    cluster.put(leader, "first", "1");
+    cluster.pass(2_000);
+    let followers = cluster.others(leader).try_into().expect("three nodes");
+    (cluster, leader, followers)
+}
+
+/// Leaves `free_bytes` on these nodes, and waits until the leader knows.
+fn shrink(cluster: &mut Cluster, nodes: &[u64], free_bytes: u64) {
+    nodes.iter().for_each(|node| cluster.shrink_disk(*node, free_bytes));
+    cluster.pass(2_000);
+}
+
+fn outcome(cluster: &mut Cluster, node: u64, write: Origin) -> Result<(), ErrorCode> {
+    match cluster.answer(node, write) {
+        Response::Written { .. } => Ok(()),
+        Response::Error(error) if error.effect == Outcome::NotApplied => Err(error.code),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn put(cluster: &mut Cluster, node: u64, key: &str, bytes: u64) -> Result<(), ErrorCode> {
+    let write = cluster.send_put(node, key, &"x".repeat(bytes as usize));
+    outcome(cluster, node, write)
+}
+
+fn delete(cluster: &mut Cluster, node: u64, key: &str) {
+    let write = cluster.send_delete(node, key);
+    assert_eq!(outcome(cluster, node, write), Ok(()));
+}
+
+/// Guarantee: F7
+#[test]
+#[ignore = "long"]
+fn puts_that_fill_a_majority_never_block_its_deletes() {
+    for (bytes, writers) in [(20_000, 1), (100_000, 8), (2 * MIB, 2)] {
+        let (mut cluster, leader, followers) = with_reserve_of_8_mib();
+        shrink(&mut cluster, &followers, 16 * MIB);
+
+        // The value does not compress.
+        let hash = |n: u64| beachdb_base::hash::key_hash(&n.to_be_bytes());
+        let value: String = (0..bytes).map(|n| char::from(hash(n) as u8 & 0x7f)).collect();
+
+        // A put may wait until a follower has flushed, but it must not time out.
+        let (mut keys, mut refusals) = (0, 0);
+        while refusals < 50 {
+            let writes: Vec<_> = (keys..keys + writers)
+                .map(|key| cluster.send_put(leader, &key.to_string(), &value))
+                .collect();
+            keys += writers;
+            for write in writes {
+                if let Err(code) = outcome(&mut cluster, leader, write) {
+                    refusals += u64::from(code == ErrorCode::NoSpace);
+                    cluster.pass(200);
+                }
+            }
+            assert!(keys < 2_000, "the followers never get full");
+        }
+
+        (0..keys).for_each(|key| delete(&mut cluster, leader, &key.to_string()));
+        cluster.pass(20_000);
+        assert_eq!(put(&mut cluster, leader, "last", bytes), Ok(()));
+        cluster.same_state();
+    }
+}
+
+/// Guarantee: F7
+#[test]
+fn one_follower_without_room_refuses_nothing() {
+    let (mut cluster, leader, [small, slow]) = with_reserve_of_8_mib();
+    shrink(&mut cluster, &[small], 9 * MIB);
+    assert_eq!(put(&mut cluster, leader, "a", 5 * MIB), Ok(()));
+
+    // The other follower still sends pulses, so the put waits for its disk.
+    cluster.hold(slow, beachdb_env::Lane::Log, true);
+    let write = cluster.send_put(leader, "b", &"x".repeat(5 << 20));
+    cluster.pass(500);
+    cluster.hold(slow, beachdb_env::Lane::Log, false);
+    assert_eq!(outcome(&mut cluster, leader, write), Ok(()));
+}
+
+/// Guarantee: F7
+#[test]
+fn refusal_for_a_needed_follower_ends_with_either_cause() {
+    for gets_space in [false, true] {
+        let (mut cluster, leader, [small, gone]) = with_reserve_of_8_mib();
+        shrink(&mut cluster, &[small], 9 * MIB);
+        cluster.cut_off(gone);
+
+        cluster.pass(2_000);
+        assert_eq!(put(&mut cluster, leader, "a", 5 * MIB), Err(ErrorCode::Busy), "it may restart");
+        cluster.pass(10_000);
+        assert_eq!(put(&mut cluster, leader, "a", 5 * MIB), Err(ErrorCode::NoSpace));
+        assert_eq!(put(&mut cluster, small, "a", 5 * MIB), Err(ErrorCode::NoSpace));
+        assert_eq!(put(&mut cluster, leader, "a", 1_000), Ok(()));
+        delete(&mut cluster, leader, "first");
+
+        if gets_space {
+            cluster.fill_disk(small, false);
+        } else {
+            cluster.heal();
+        }
+        cluster.pass(2_000);
+        assert_eq!(put(&mut cluster, leader, "a", 5 * MIB), Ok(()));
+    }
+}
+
+/// Guarantee: F7
+#[test]
+fn stale_foreign_and_missing_reports_refuse_nothing() {
+    use beachdb_proto::internal::{Pulse, Room};
+
+    let (mut cluster, leader, [needed, gone]) = with_reserve_of_8_mib();
+    cluster.cut_off(gone);
+    cluster.pass(12_000);
+    let report = |cluster: &mut Cluster, from: ReplicaId, bytes: Option<u64>| {
+        let room = bytes.map(|bytes| Room { bytes, wanted_bytes: u64::MAX });
+        let (now, pulse) = (cluster.now(), Pulse { room, ..Pulse::default() });
+        cluster.driver(leader).node.receive_pulse(now, from, pulse, false);
+    };
+
+    let member = cluster.replica(needed);
+    report(&mut cluster, member, Some(0));
+    assert_eq!(put(&mut cluster, leader, "a", 1), Err(ErrorCode::NoSpace));
+    report(&mut cluster, member, None);
+    assert_eq!(put(&mut cluster, leader, "a", 1), Ok(()), "an older version");
+
+    report(&mut cluster, ReplicaId { incarnation: member.incarnation + 1, ..member }, Some(0));
+    assert_eq!(put(&mut cluster, leader, "a", 1), Ok(()), "a former member");
+
+    let silent = cluster.replica(gone);
+    report(&mut cluster, silent, Some(0));
+    cluster.pass(2_000);
+    assert_eq!(put(&mut cluster, leader, "a", 1), Ok(()), "a voter that is not needed");
+}
+
+#[test]
+fn followers_make_room_only_while_their_leader_wants_it() {
+    let is_low = |cluster: &Cluster, node| cluster.node(node).router.cx.replica.space.is_low();
+    for loses_leader in [false, true] {
+        let (mut cluster, leader, followers) = with_reserve_of_8_mib();
+        shrink(&mut cluster, &followers, 8 * MIB + (256 << 10));
+        assert!(!is_low(&cluster, followers[0]));
+
+        assert_eq!(put(&mut cluster, leader, "a", 7 * MIB), Err(ErrorCode::NoSpace));
+        cluster.run_until(2_000, |c| followers.iter().all(|node| is_low(c, *node)));
+        assert_eq!(put(&mut cluster, leader, "a", 1_000), Ok(()));
+
+        if loses_leader {
+            cluster.cut_off(leader);
+        }
+        let limit_ms = if loses_leader { 5_000 } else { 12_000 };
+        cluster.run_until(limit_ms, |c| followers.iter().all(|node| !is_low(c, *node)));
+    }
+}

@@ -1,0 +1,143 @@
+//! [`Rooms`]: the disk space of the other members, against which the leader checks each put.
+//!
+//! A follower drops a put for which it has no room. If the majority needs that follower, the put
+//! blocks all later entries, even the deletes that could make room. So it must not enter the log.
+//!
+//! Invariants:
+//! - A put is refused only if a voter freshly reports too little room, and the voters with room are
+//!   no majority. Silence alone refuses nothing.
+//! - A member that reports no room, such as an older version, has enough.
+//! - Each pulse replaces the sender's last report, so a refusal ends with its cause.
+
+use crate::replica::Replica;
+use crate::replica::disk::space::LARGE_WRITE_BYTES;
+use beachdb_base::limits::DEFAULT_DEADLINE_MS;
+use beachdb_base::{LogIndex, Nanos, NodeId, ReplicaId};
+use beachdb_proto::internal::{FEATURE_PULSES, Pulse};
+use std::collections::BTreeMap;
+
+/// A voter that has been silent for this long is not expected back before a write's deadline.
+const GONE_NS: u64 = DEFAULT_DEADLINE_MS * 1_000_000;
+/// The followers make room for a refused put for this long. They need a few seconds to give up all
+/// space that they can.
+const WANTED_NS: u64 = 10_000_000_000;
+
+/// The last report of each other member.
+#[derive(Debug, Default)]
+pub(crate) struct Rooms {
+    reports: BTreeMap<ReplicaId, Report>,
+    /// When the first pulse arrived. A member that has sent none has been silent since then.
+    first_at: Option<Nanos>,
+    /// The largest put that was recently refused, and until when it counts.
+    wanted: (u64, Nanos),
+}
+
+#[derive(Debug)]
+struct Report {
+    at: Nanos,
+    room_bytes: u64,
+    /// The member has applied at least this many of the bytes that this node has logged.
+    covered_bytes: u64,
+    /// It covers this many bytes once it has applied this entry.
+    next: (LogIndex, u64),
+}
+
+/// Why the majority cannot take a put. It names a voter without room.
+#[derive(Debug)]
+pub(crate) enum Shortage {
+    /// The room may suffice after the writes in flight are flushed, or when a voter is back.
+    Passing(NodeId),
+    /// The voter needs more space.
+    Lasting(NodeId),
+}
+
+impl Report {
+    /// Whether it has room for `bytes`, after the entries that it had not applied yet.
+    fn has_room_after_log(&self, replica: &Replica, bytes: u64) -> bool {
+        replica.space.all_logged_bytes() - self.covered_bytes + bytes <= self.room_bytes
+    }
+}
+
+impl Rooms {
+    pub fn receive(&mut self, now: Nanos, replica: &Replica, from: ReplicaId, pulse: &Pulse) {
+        let members = replica.raft().membership();
+        self.reports.retain(|id, _| members.replica(*id).is_some());
+        if members.replica(from).is_none() {
+            return;
+        }
+        self.first_at.get_or_insert(now);
+
+        let end @ (last, logged) = (replica.log().last().0, replica.space.all_logged_bytes());
+        let (covered_bytes, next) = match self.reports.get(&from) {
+            Some(old) if pulse.applied < last && pulse.applied < old.next.0 => {
+                (old.covered_bytes, old.next)
+            }
+            Some(old) if pulse.applied < last => (old.next.1, end),
+            _ => (logged, end),
+        };
+        let room_bytes = pulse.room.map_or(u64::MAX, |room| room.bytes);
+        self.reports.insert(from, Report { at: now, room_bytes, covered_bytes, next });
+    }
+
+    /// A put of `bytes` was refused. A follower that lacks room for a small one frees space anyway.
+    pub const fn note_refusal(&mut self, now: Nanos, bytes: usize) {
+        if bytes >= LARGE_WRITE_BYTES && bytes as u64 >= self.wanted_bytes(now) {
+            self.wanted = (bytes as u64, now.plus(WANTED_NS));
+        }
+    }
+
+    /// The size of the put for which the followers should make room; 0 if there is none.
+    pub const fn wanted_bytes(&self, now: Nanos) -> u64 {
+        if now.0 < self.wanted.1.0 { self.wanted.0 } else { 0 }
+    }
+
+    /// Checks a put of `bytes`. `ahead` is the bytes that are proposed before it.
+    pub fn shortage(
+        &self,
+        now: Nanos,
+        replica: &Replica,
+        ahead: usize,
+        bytes: usize,
+    ) -> Option<Shortage> {
+        let all_bytes = (replica.raft().uncommitted_bytes() + ahead + bytes) as u64;
+        let lacks_room = |report: &Report| !report.has_room_after_log(replica, all_bytes);
+        if !self.reports.values().any(lacks_room) || !replica.leads() {
+            return None;
+        }
+
+        let timeout_ns = replica.config().raft.election_timeout_ns;
+        let node = self.needed_voter(now, replica, timeout_ns, lacks_room)?;
+        let is_full = |report: &Report| report.room_bytes < bytes as u64;
+        let full = self.needed_voter(now, replica, GONE_NS.max(2 * timeout_ns), is_full);
+        Some(full.map_or(Shortage::Passing(node), Shortage::Lasting))
+    }
+
+    /// A voter that `lacks_room`, if the others are no majority. Voters that have been silent for
+    /// `silence_ns` do not count. A lost link counts like a silence of an election timeout.
+    fn needed_voter(
+        &self,
+        now: Nanos,
+        replica: &Replica,
+        silence_ns: u64,
+        lacks_room: impl Fn(&Report) -> bool,
+    ) -> Option<NodeId> {
+        let timeout_ns = replica.config().raft.election_timeout_ns;
+        let (mut voters, mut with_room, mut lacking) = (0, 0, None);
+        for voter in replica.raft().membership().voters() {
+            voters += 1;
+            let report = self.reports.get(&voter);
+            let silent_ns = now.since(report.map(|it| it.at).or(self.first_at).unwrap_or(now));
+            let has_pulses = replica.peers().has_feature(voter, FEATURE_PULSES);
+            let silent_ns =
+                if has_pulses.is_some() { silent_ns } else { silent_ns.max(timeout_ns) };
+            let sends_no_pulses = voter == replica.id() || has_pulses == Some(false);
+
+            if silent_ns < timeout_ns && report.is_some_and(&lacks_room) {
+                lacking = Some(voter.node);
+            } else if silent_ns < silence_ns || sends_no_pulses {
+                with_room += 1;
+            }
+        }
+        lacking.filter(|_| with_room <= voters / 2)
+    }
+}
