@@ -3,6 +3,8 @@
 use super::platform;
 use nix::sys::resource::{Resource, getrlimit};
 use nix::time::ClockId;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The current resource usage. A field is `None` if the system does not report it.
@@ -36,10 +38,26 @@ pub fn virtual_bytes() -> Option<u64> {
     platform::memory_bytes().map(|[all, ..]| all)
 }
 
-/// The resident memory without the pages of files, which the kernel can reclaim.
+/// The memory of the process that the kernel cannot reclaim: the resident pages that belong to no
+/// file, and the queues of the sockets if its cgroup is charged for them.
 #[must_use]
-pub fn heap_bytes() -> Option<u64> {
-    platform::memory_bytes().map(|[_, resident, files]| resident.saturating_sub(files))
+pub fn used_memory() -> Option<u64> {
+    let [_, resident, files] = platform::memory_bytes()?;
+    Some(resident.saturating_sub(files) + socket_bytes().unwrap_or(0))
+}
+
+/// Only version 2 of cgroups counts these bytes against the memory limit.
+fn socket_bytes() -> Option<u64> {
+    static FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+        let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+        let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
+        // A container may see its own group at the root, and the path that it has outside.
+        let files =
+            [group, ""].map(|dir| Path::new("/sys/fs/cgroup").join(dir).join("memory.stat"));
+        files.into_iter().find(|file| file.exists())
+    });
+    let text = std::fs::read_to_string(FILE.as_ref()?).ok()?;
+    text.lines().find_map(|line| line.strip_prefix("sock "))?.parse().ok()
 }
 
 /// The time since 1970. For display and for the expiry of logins, never for state.
@@ -74,6 +92,7 @@ mod tests {
         let after = usage();
         assert!(before.cpu > Some(Duration::ZERO) && after.cpu >= before.cpu, "{after:?}");
         assert!(after.resident_bytes > Some(1 << 20), "{after:?}");
+        assert!(used_memory() > Some(0));
         assert!(after.max_open_files >= after.open_files, "{after:?}");
         drop(file);
         assert_eq!(boot_id().map(|id| id.len()), Some(36), "a UUID");

@@ -46,8 +46,8 @@ pub trait System {
     fn virtual_bytes(&self) -> Option<u64> {
         None
     }
-    /// Its resident memory that the kernel cannot reclaim, if the system reports it.
-    fn heap_bytes(&self) -> Option<u64> {
+    /// Its memory that the kernel cannot reclaim, if the system reports it.
+    fn used_memory(&self) -> Option<u64> {
         None
     }
     /// Returns the heap's free pages to the system.
@@ -136,8 +136,8 @@ impl System for OsSystem {
         os::virtual_bytes()
     }
 
-    fn heap_bytes(&self) -> Option<u64> {
-        os::heap_bytes()
+    fn used_memory(&self) -> Option<u64> {
+        os::used_memory()
     }
 
     fn trim_heap(&self) {

@@ -79,8 +79,8 @@ impl System for GuestSystem {
         os::virtual_bytes()
     }
 
-    fn heap_bytes(&self) -> Option<u64> {
-        os::heap_bytes()
+    fn used_memory(&self) -> Option<u64> {
+        os::used_memory()
     }
 
     fn trim_heap(&self) {

@@ -76,11 +76,11 @@ impl ConnectionLimits {
 /// Whether a further connection lacks memory.
 pub(super) fn lacks_memory(cx: &mut Context, clients: &Clients) -> bool {
     clients.buffer_bytes() >= cx.limits.connection_bytes
-        && cx.memory_gauge.exceeds(cx.now, heap_limit(cx, clients, 6))
+        && cx.memory_gauge.exceeds(cx.now, threshold(cx, clients, 6))
 }
 
-/// The size of the heap at which the process and its sockets use this many eighths of the memory.
-fn heap_limit(cx: &Context, clients: &Clients, eighths: u64) -> u64 {
+/// This many eighths of the memory, without the kernel's part of each connection.
+fn threshold(cx: &Context, clients: &Clients, eighths: u64) -> u64 {
     (cx.limits.process_bytes / 8 * eighths).saturating_sub((clients.len() * SOCKET_BYTES) as u64)
 }
 
@@ -89,7 +89,7 @@ fn heap_limit(cx: &Context, clients: &Clients, eighths: u64) -> u64 {
 fn limit_memory(cx: &mut Context, clients: &mut Clients) {
     let share = cx.limits.connection_bytes;
     if clients.buffer_bytes() / 2 < share
-        || !cx.memory_gauge.surely_exceeds(cx.now, heap_limit(cx, clients, 7))
+        || !cx.memory_gauge.surely_exceeds(cx.now, threshold(cx, clients, 7))
     {
         return;
     }

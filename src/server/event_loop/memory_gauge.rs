@@ -9,8 +9,8 @@ use beachdb_env::Clock;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A measurement takes a few microseconds, and counts for this long.
-const FRESH_NS: u64 = 1_000_000;
+/// A measurement takes some tens of microseconds, and counts for this long.
+const FRESH_NS: u64 = 2_000_000;
 /// After a trim, the next one waits this many times as long as it took.
 const TRIM_PAUSES: u64 = 100;
 
@@ -18,37 +18,37 @@ pub(super) struct MemoryGauge {
     system: Rc<dyn System>,
     clock: Arc<dyn Clock>,
     /// 0 if the system does not report it.
-    heap_bytes: u64,
+    used_bytes: u64,
     next_measurement: Nanos,
     next_trim: Nanos,
 }
 
 impl MemoryGauge {
     pub fn new(system: Rc<dyn System>, clock: Arc<dyn Clock>) -> Self {
-        Self { system, clock, heap_bytes: 0, next_measurement: Nanos::ZERO, next_trim: Nanos::ZERO }
+        Self { system, clock, used_bytes: 0, next_measurement: Nanos::ZERO, next_trim: Nanos::ZERO }
     }
 
-    /// Whether the heap is larger than `limit`. Between two trims, freed memory may still count.
+    /// Whether the process uses more than `limit`. Between two trims, freed memory may still count.
     pub fn exceeds(&mut self, now: Nanos, limit: u64) -> bool {
         if now >= self.next_measurement {
             self.measure(now);
         }
-        if self.heap_bytes > limit && now >= self.next_trim {
+        if self.used_bytes > limit && now >= self.next_trim {
             self.trim();
         }
-        self.heap_bytes > limit
+        self.used_bytes > limit
     }
 
     /// The same without freed memory. Every excess costs a trim, so the caller must end it.
     pub fn surely_exceeds(&mut self, now: Nanos, limit: u64) -> bool {
         self.exceeds(now, limit) && {
             self.trim();
-            self.heap_bytes > limit
+            self.used_bytes > limit
         }
     }
 
     fn measure(&mut self, now: Nanos) {
-        self.heap_bytes = self.system.heap_bytes().unwrap_or(0);
+        self.used_bytes = self.system.used_memory().unwrap_or(0);
         self.next_measurement = now.plus(FRESH_NS);
     }
 

@@ -1,4 +1,4 @@
-//! A process that is short of memory. The loop measures the real heap, so the tests change its limits.
+//! A process that is short of memory. The loop measures the real process, so the tests change its limits.
 
 use super::*;
 
