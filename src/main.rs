@@ -64,7 +64,8 @@ fn run() -> i32 {
             return run_command(command, &given, &line);
         }
     };
-    // A warning starts a thread, so the allocator comes first.
+    // Printing a warning starts a thread, which would create a second arena. So tune the allocator
+    // first.
     let config = given.load(&OsDisk::new()).inspect(server::fit_allocator);
     warn_about_flags();
     let config = match config {

@@ -4,9 +4,9 @@
 //! blocks all later entries, even the deletes that could make room. So it must not enter the log.
 //!
 //! Invariants:
-//! - A put is refused only if a voter freshly reports too little room, and the voters with room are
-//!   no majority. Silence alone refuses nothing.
-//! - A member that reports no room, such as an older version, has enough.
+//! - A put is refused only if a voter has recently reported too little room, and the voters with
+//!   room do not form a majority. Silence alone causes no refusal.
+//! - A member whose pulse has no `Room`, such as an older version, counts as having enough.
 //! - Each pulse replaces the sender's last report, so a refusal ends with its cause.
 
 use crate::replica::Replica;
@@ -38,7 +38,7 @@ struct Report {
     room_bytes: u64,
     /// The member has applied at least this many of the bytes that this node has logged.
     covered_bytes: u64,
-    /// It covers this many bytes once it has applied this entry.
+    /// An entry, and the value of `covered_bytes` after the member has applied it.
     next: (LogIndex, u64),
 }
 
@@ -79,7 +79,8 @@ impl Rooms {
         self.reports.insert(from, Report { at: now, room_bytes, covered_bytes, next });
     }
 
-    /// A put of `bytes` was refused. A follower that lacks room for a small one frees space anyway.
+    /// Records a refused put of `bytes`. Small puts are ignored, because a follower without room for
+    /// one is already freeing space.
     pub const fn note_refusal(&mut self, now: Nanos, bytes: usize) {
         if bytes >= LARGE_WRITE_BYTES && bytes as u64 >= self.wanted_bytes(now) {
             self.wanted = (bytes as u64, now.plus(WANTED_NS));
@@ -112,8 +113,9 @@ impl Rooms {
         Some(full.map_or(Shortage::Passing(node), Shortage::Lasting))
     }
 
-    /// A voter that `lacks_room`, if the others are no majority. Voters that have been silent for
-    /// `silence_ns` do not count. A lost link counts like a silence of an election timeout.
+    /// Returns a voter that `lacks_room`, if the voters with room do not form a majority. Voters
+    /// that have been silent for `silence_ns` do not count. A lost link counts like a silence of an
+    /// election timeout.
     fn needed_voter(
         &self,
         now: Nanos,

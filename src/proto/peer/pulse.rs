@@ -21,12 +21,13 @@ pub const FEATURE_IDLE: u64 = 1 << 31;
 /// The bit in HELLO by which a node accepts a pulse with a [`Room`].
 pub const FEATURE_ROOM: u64 = 1 << 32;
 
-/// The disk space that a member has for puts, and the space that a leader needs.
+/// A member's disk space for puts, and the space that it asks its followers to free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Room {
     /// The bytes of puts that it can store after its last applied entry.
     pub bytes: u64,
-    /// The size of a large put that it has recently refused for its followers' sake; 0: none.
+    /// The size of a large put that it has recently refused because a majority lacked room; 0 if
+    /// there is none.
     pub wanted_bytes: u64,
 }
 

@@ -46,7 +46,7 @@ pub trait System {
     fn virtual_bytes(&self) -> Option<u64> {
         None
     }
-    /// Its memory that the kernel cannot reclaim, if the system reports it.
+    /// The memory of the process that the kernel cannot reclaim, if the system reports it.
     fn used_memory(&self) -> Option<u64> {
         None
     }

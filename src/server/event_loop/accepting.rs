@@ -7,7 +7,8 @@
 //! - Before that, an address with a longer queue of [`Handshakes`] loses its newest connection.
 //! - If no connection is silent, a user with more than 7/8 of the connections loses the newest one.
 //!
-//! While [memory is short](super::connection_limits), the present connections are the limit.
+//! While [memory is short](super::connection_limits), the current number of connections is the
+//! limit.
 //!
 //! So neither silent clients nor one user can lock out others. An active client keeps its
 //! connection if its user has at most 7/8 of the connections.
@@ -46,7 +47,7 @@ const FIRST_ELECTION: u64 = crate::peers::LISTEN_NS + 3_000_000_000;
 /// The time between two checks of that election.
 const ELECTION_CHECK: u64 = 1_000_000;
 
-/// A limit on connections that is reached, and its number.
+/// The connection limit that the server has reached, and how many connections it allows.
 #[derive(Clone, Copy)]
 struct Full {
     limit: Limit,

@@ -6,7 +6,7 @@
 //! | The process uses more than | and connections take | Then |
 //! |---|---|---|
 //! | 3/4 of its memory | their [share](super::reloading::Limits::connection_bytes) | A new one must replace another |
-//! | 7/8 of its memory | twice their share | Connections of one share are closed |
+//! | 7/8 of its memory | twice their share | The loop closes enough of them to free one share |
 //!
 //! Invariant: whatever else fills the memory, connections keep their share.
 
@@ -73,7 +73,7 @@ impl ConnectionLimits {
     }
 }
 
-/// Whether a further connection lacks memory.
+/// Whether the process lacks memory for another connection.
 pub(super) fn lacks_memory(cx: &mut Context, clients: &Clients) -> bool {
     clients.buffer_bytes() >= cx.limits.connection_bytes
         && cx.memory_gauge.exceeds(cx.now, threshold(cx, clients, 6))
@@ -103,14 +103,15 @@ fn limit_memory(cx: &mut Context, clients: &mut Clients) {
         let Client { connection, caller, socket, .. } = &clients[key];
         if cx.hit(Limit::ConnectionMemory, caller.address) {
             log::warn!(
-                "clients: closed connections for lack of memory, give the node more memory to allow more client={} connections={}",
+                "clients: closed connections for lack of memory, give the node more memory client={} connections={}",
                 caller.address,
                 clients.len()
             );
         }
         cx.counters.refused += 1;
 
-        // The error would claim that the native requests in flight were not applied.
+        // A busy native connection gets no error, because the error would claim that its requests
+        // were not applied.
         if socket.is_handshaking() || !connection.speaks_etcd() && connection.idle_since().is_none()
         {
             clients.close(cx, key, CloseReason::Killed);
@@ -128,8 +129,8 @@ fn no_memory(message: &str) -> ErrorReply {
 /// The connections that count against a limit of `most`. The last one is closed first.
 ///
 /// The user with the most connections loses the one that has been idle the longest. If none is
-/// idle, the newest ones follow. An older busy one comes before them only if its user has almost
-/// all connections.
+/// idle, the newest connection is closed. An older busy one is closed first only if its user has
+/// almost all connections.
 fn rank(
     now: Nanos,
     clients: &Clients,

@@ -9,9 +9,9 @@ use beachdb_env::Clock;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A measurement takes some tens of microseconds, and counts for this long.
+/// A measurement takes tens of microseconds, so the gauge reuses it for this long.
 const FRESH_NS: u64 = 2_000_000;
-/// After a trim, the next one waits this many times as long as it took.
+/// The pause after a trim, as a multiple of the trim's duration.
 const TRIM_PAUSES: u64 = 100;
 
 pub(super) struct MemoryGauge {
@@ -39,7 +39,8 @@ impl MemoryGauge {
         self.used_bytes > limit
     }
 
-    /// The same without freed memory. Every excess costs a trim, so the caller must end it.
+    /// Like [`MemoryGauge::exceeds`], but never counts freed memory. Each excess costs a trim, so
+    /// the caller must then free memory.
     pub fn surely_exceeds(&mut self, now: Nanos, limit: u64) -> bool {
         self.exceeds(now, limit) && {
             self.trim();

@@ -257,7 +257,7 @@ impl Space {
             && self.logged_while_low > self.low_log_bytes()
     }
 
-    /// What the log may always write after the space has become low.
+    /// The bytes that the log may always write after the space has become low.
     fn low_log_bytes(&self) -> u64 {
         self.reserve.usual_bytes().min(self.needed_bytes) / 8
     }
