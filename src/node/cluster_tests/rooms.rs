@@ -1,6 +1,7 @@
 //! A leader with much space, and followers with little.
 
 use super::*;
+use beachdb_proto::internal::{Pulse, Room};
 
 const MIB: u64 = 1 << 20;
 
@@ -100,7 +101,7 @@ fn refusal_for_a_needed_follower_ends_with_either_cause() {
         shrink(&mut cluster, &[small], 9 * MIB);
         cluster.cut_off(gone);
 
-        cluster.pass(2_000);
+        cluster.pass(4_000);
         assert_eq!(put(&mut cluster, leader, "a", 5 * MIB), Err(ErrorCode::Busy), "it may restart");
         cluster.pass(10_000);
         assert_eq!(put(&mut cluster, leader, "a", 5 * MIB), Err(ErrorCode::NoSpace));
@@ -118,51 +119,96 @@ fn refusal_for_a_needed_follower_ends_with_either_cause() {
     }
 }
 
+/// Gives the leader a pulse. The tests of single reports exchange no other pulses.
+fn report(
+    cluster: &mut Cluster,
+    leader: u64,
+    from: ReplicaId,
+    bytes: Option<u64>,
+    timeout_ms: u64,
+) {
+    let pulse = Pulse {
+        room: bytes.map(|bytes| Room { bytes, wanted_bytes: u64::MAX }),
+        election_timeout_ns: Some(Nanos::from_millis(timeout_ms).0),
+        ..Pulse::default()
+    };
+    let now = cluster.now();
+    cluster.driver(leader).node.receive_pulse(now, from, pulse, false);
+}
+
 /// Guarantee: F7
 #[test]
 fn stale_foreign_and_missing_reports_refuse_nothing() {
-    use beachdb_proto::internal::{Pulse, Room};
-
-    let (mut cluster, leader, [needed, gone]) = with_reserve_of_8_mib();
-    cluster.cut_off(gone);
-    cluster.pass(12_000);
-    let report = |cluster: &mut Cluster, from: ReplicaId, bytes: Option<u64>| {
-        let room = bytes.map(|bytes| Room { bytes, wanted_bytes: u64::MAX });
-        let (now, pulse) = (cluster.now(), Pulse { room, ..Pulse::default() });
-        cluster.driver(leader).node.receive_pulse(now, from, pulse, false);
+    let (mut cluster, leader) = Cluster::with_leader(2, |_| {});
+    let needed = cluster.replica(cluster.another(leader));
+    let mut put_after = |from, bytes, timeout_ms, age_ms| {
+        report(&mut cluster, leader, from, bytes, timeout_ms);
+        cluster.pass(age_ms);
+        put(&mut cluster, leader, "a", 1)
     };
 
-    let member = cluster.replica(needed);
-    report(&mut cluster, member, Some(0));
-    assert_eq!(put(&mut cluster, leader, "a", 1), Err(ErrorCode::NoSpace));
-    report(&mut cluster, member, None);
-    assert_eq!(put(&mut cluster, leader, "a", 1), Ok(()), "an older version");
+    let former = ReplicaId { incarnation: needed.incarnation + 1, ..needed };
+    assert_eq!(put_after(former, Some(0), 0, 0), Ok(()));
+    assert_eq!(put_after(needed, Some(0), 0, 0), Err(ErrorCode::NoSpace));
+    assert_eq!(put_after(needed, None, 0, 0), Ok(()), "an older version");
+    assert_eq!(put_after(needed, Some(0), 0, 3_000), Ok(()), "the report is stale");
+    assert_eq!(put_after(needed, Some(0), 20_000, 3_000), Err(ErrorCode::NoSpace), "a tie-breaker");
+}
 
-    report(&mut cluster, ReplicaId { incarnation: member.incarnation + 1, ..member }, Some(0));
-    assert_eq!(put(&mut cluster, leader, "a", 1), Ok(()), "a former member");
+/// Guarantee: F7
+#[test]
+fn voter_with_rare_or_late_pulses_counts_for_the_majority() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let [full, quiet] = [0, 1].map(|at| cluster.replica(cluster.others(leader)[at]));
+    for timeout_ms in [60_000, 0] {
+        report(&mut cluster, leader, quiet, Some(u64::MAX), timeout_ms);
+        cluster.pass(12_000);
+        report(&mut cluster, leader, full, Some(0), 0);
+        assert_eq!(put(&mut cluster, leader, "a", 1), Ok(()));
+    }
+}
 
-    let silent = cluster.replica(gone);
-    report(&mut cluster, silent, Some(0));
-    cluster.pass(2_000);
-    assert_eq!(put(&mut cluster, leader, "a", 1), Ok(()), "a voter that is not needed");
+/// Guarantee: F7
+#[test]
+fn put_is_checked_again_before_it_enters_the_log() {
+    let (mut cluster, leader) = Cluster::with_leader(2, |_| {});
+    let needed = cluster.replica(cluster.another(leader));
+    let batch = put_batch("a", "1");
+    let write = Origin { conn: 1, request_id: cluster.next_request() };
+    cluster.driver(leader).request(write, write_request(&batch), 10_000);
+    report(&mut cluster, leader, needed, Some(0), 0);
+    assert_eq!(outcome(&mut cluster, leader, write), Err(ErrorCode::NoSpace));
 }
 
 #[test]
 fn followers_make_room_only_while_their_leader_wants_it() {
-    let is_low = |cluster: &Cluster, node| cluster.node(node).router.cx.replica.space.is_low();
+    let is_short = |cluster: &Cluster, node| cluster.node(node).router.cx.replica.space.is_short();
     for loses_leader in [false, true] {
         let (mut cluster, leader, followers) = with_reserve_of_8_mib();
-        shrink(&mut cluster, &followers, 8 * MIB + (256 << 10));
-        assert!(!is_low(&cluster, followers[0]));
+        let hash = |n: u64| beachdb_base::hash::key_hash(&n.to_be_bytes());
+        let value: String = (0..MIB).map(|n| char::from(hash(n) as u8 & 0x7f)).collect();
+        cluster.put(leader, "live", &value);
+        cluster.pass(1_000);
+        shrink(&mut cluster, &followers, 9 * MIB + MIB / 2);
 
-        assert_eq!(put(&mut cluster, leader, "a", 7 * MIB), Err(ErrorCode::NoSpace));
-        cluster.run_until(2_000, |c| followers.iter().all(|node| is_low(c, *node)));
+        assert_eq!(put(&mut cluster, leader, "a", 5 * MIB), Err(ErrorCode::NoSpace));
+        cluster.run_until(2_000, |c| followers.iter().all(|node| is_short(c, *node)));
+        assert_eq!(cluster.node(followers[0]).status(cluster.now()).read_only, None);
         assert_eq!(put(&mut cluster, leader, "a", 1_000), Ok(()));
 
         if loses_leader {
             cluster.cut_off(leader);
         }
         let limit_ms = if loses_leader { 5_000 } else { 12_000 };
-        cluster.run_until(limit_ms, |c| followers.iter().all(|node| !is_low(c, *node)));
+        cluster.run_until(limit_ms, |c| followers.iter().all(|node| !is_short(c, *node)));
     }
+}
+
+#[test]
+fn followers_free_nothing_for_a_put_that_can_never_fit() {
+    let (mut cluster, leader, followers) = with_reserve_of_8_mib();
+    shrink(&mut cluster, &followers, 9 * MIB);
+    assert_eq!(put(&mut cluster, leader, "a", 7 * MIB), Err(ErrorCode::NoSpace));
+    cluster.pass(3_000);
+    assert!(!cluster.node(followers[0]).router.cx.replica.space.is_short());
 }

@@ -35,6 +35,8 @@ pub(crate) struct Rooms {
 #[derive(Debug)]
 struct Report {
     at: Nanos,
+    /// The report is fresh for this long. A member with a long election timeout pulses rarely.
+    fresh_ns: u64,
     room_bytes: u64,
     /// The member has applied at least this many of the bytes that this node has logged.
     covered_bytes: u64,
@@ -49,6 +51,10 @@ pub(crate) enum Shortage {
     Passing(NodeId),
     /// The voter needs more space.
     Lasting(NodeId),
+}
+
+const fn timeout_ns(replica: &Replica) -> u64 {
+    replica.config().raft.election_timeout_ns
 }
 
 impl Report {
@@ -76,7 +82,8 @@ impl Rooms {
             _ => (logged, end),
         };
         let room_bytes = pulse.room.map_or(u64::MAX, |room| room.bytes);
-        self.reports.insert(from, Report { at: now, room_bytes, covered_bytes, next });
+        let fresh_ns = timeout_ns(replica).max(pulse.election_timeout_ns.unwrap_or(0));
+        self.reports.insert(from, Report { at: now, fresh_ns, room_bytes, covered_bytes, next });
     }
 
     /// Records a refused put of `bytes`. Small puts are ignored, because a follower without room for
@@ -106,38 +113,39 @@ impl Rooms {
             return None;
         }
 
-        let timeout_ns = replica.config().raft.election_timeout_ns;
-        let node = self.needed_voter(now, replica, timeout_ns, lacks_room)?;
+        let node = self.needed_voter(now, replica, 0, lacks_room)?;
         let is_full = |report: &Report| report.room_bytes < bytes as u64;
-        let full = self.needed_voter(now, replica, GONE_NS.max(2 * timeout_ns), is_full);
+        let full = self.needed_voter(now, replica, GONE_NS, is_full);
         Some(full.map_or(Shortage::Passing(node), Shortage::Lasting))
     }
 
-    /// Returns a voter that `lacks_room`, if the voters with room do not form a majority. Voters
-    /// that have been silent for `silence_ns` do not count. A lost link counts like a silence of an
-    /// election timeout.
+    /// Returns a voter that `lacks_room`, if the voters with room do not form a majority. An
+    /// unreachable voter counts as having room until it has been silent for `patience_ns`.
     fn needed_voter(
         &self,
         now: Nanos,
         replica: &Replica,
-        silence_ns: u64,
+        patience_ns: u64,
         lacks_room: impl Fn(&Report) -> bool,
     ) -> Option<NodeId> {
-        let timeout_ns = replica.config().raft.election_timeout_ns;
+        // An older version sends no pulses, and a saturated link delays them.
+        let replies = |voter: ReplicaId| {
+            replica.raft().status().followers.iter().any(|it| it.replica == voter && it.recent)
+        };
+
         let (mut voters, mut with_room, mut lacking) = (0, 0, None);
         for voter in replica.raft().membership().voters() {
             voters += 1;
             let report = self.reports.get(&voter);
             let silent_ns = now.since(report.map(|it| it.at).or(self.first_at).unwrap_or(now));
-            let has_pulses = replica.peers().has_feature(voter, FEATURE_PULSES);
-            let silent_ns =
-                if has_pulses.is_some() { silent_ns } else { silent_ns.max(timeout_ns) };
-            let sends_no_pulses = voter == replica.id() || has_pulses == Some(false);
+            let is_linked = replica.peers().has_feature(voter, FEATURE_PULSES).is_some();
 
-            if silent_ns < timeout_ns && report.is_some_and(&lacks_room) {
-                lacking = Some(voter.node);
-            } else if silent_ns < silence_ns || sends_no_pulses {
-                with_room += 1;
+            match report.filter(|it| is_linked && silent_ns < it.fresh_ns) {
+                Some(report) if lacks_room(report) => lacking = Some(voter.node),
+                Some(_) => with_room += 1,
+                None if voter == replica.id() || silent_ns < patience_ns => with_room += 1,
+                None if is_linked && replies(voter) => with_room += 1,
+                None => {}
             }
         }
         lacking.filter(|_| with_room <= voters / 2)

@@ -200,7 +200,7 @@ impl History {
         // Old versions need disk space, and a range delete counts towards the limit until the floor
         // has passed it. The history may end early up to `early_limit`.
         let mut useful = SequenceNumber::ZERO;
-        if floor.is_some() && space.is_read_only(core) {
+        if floor.is_some() && space.drops_history(core) {
             useful = self.full_disk.useful_floor(core, now);
         }
         let has_many_deletes = core.machine.range_deletes() >= MAX_RANGE_DELETES / 2;

@@ -34,8 +34,8 @@
 //! without it.
 //!
 //! A dropped put blocks all later entries. So each follower reports its room, and the leader
-//! [refuses](crate::requests::rooms) a put that the majority would drop. Its followers then free
-//! space, as if they had dropped the put.
+//! [refuses](crate::requests::rooms) a put that the majority would drop. After a large one, its
+//! followers free space as if they were low, but they do not count as full.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
@@ -86,8 +86,10 @@ pub(crate) struct Space {
     needed_bytes: u64,
     /// The large entry for which this follower lacks room.
     awaited: Option<Awaited>,
-    /// The leader that has refused a large put, and the free space that this put needs.
+    /// The leader that has refused a large put, and the size of this put.
     wanted: Option<(ReplicaId, u64)>,
+    /// The node frees space for that put, but does not count as full.
+    is_making_room: bool,
     /// Whether the applied data should be flushed, because that may free space.
     flush: bool,
     /// Whether a measurement was ever attempted.
@@ -171,6 +173,7 @@ impl Space {
             needed_bytes: LEAST_NEEDED_BYTES,
             awaited: None,
             wanted: None,
+            is_making_room: false,
             flush: false,
             was_checked: false,
             log_full: false,
@@ -228,24 +231,26 @@ impl Space {
     }
 
     /// Takes a measurement.
-    fn measured(&mut self, now: Nanos, Free { bytes, inodes, total_bytes }: Free) {
+    fn measured(&mut self, core: &Core, now: Nanos, Free { bytes, inodes, total_bytes }: Free) {
         self.total_bytes = total_bytes;
         self.written_before_measurement = self.written_before_check;
         if self.is_low_for_long {
             self.reserve.forget_added();
         }
-        let needed = self.awaited.map(|it| it.bytes).max(self.wanted.map(|(_, bytes)| bytes));
-        self.reserve.add(needed.unwrap_or(0).saturating_sub(self.reserve.bytes()));
+        if let Some(awaited) = self.awaited {
+            self.reserve.add(awaited.bytes.saturating_sub(self.reserve.bytes()));
+        }
         self.reserve.measured(bytes);
         self.reserve.measured_inodes(inodes);
-        self.flush = self.is_low();
+        self.is_making_room = self.can_make_room(core);
+        self.flush = self.is_short();
         if !self.is_low() {
             self.release_scans_below = self.reserve.usual_bytes() / 2;
         } else if bytes < self.release_scans_below {
             self.release_scans_below = bytes / 2;
             self.releases_scans = true;
         }
-        self.low_since = self.is_low().then(|| self.low_since.unwrap_or(now));
+        self.low_since = self.is_short().then(|| self.low_since.unwrap_or(now));
         self.is_low_for_long = self.low_since.is_some_and(|at| now.since(at) >= LOW_FOR_LONG_NS);
     }
 
@@ -267,6 +272,10 @@ impl Space {
     /// behind a put.
     pub fn room_for_puts(&self, core: &Core) -> u64 {
         let Some(free) = self.free_now(core) else { return u64::MAX };
+        if self.log_full || core.machine.read_only_reason().is_some() {
+            return 0;
+        }
+
         let before_stop = free.saturating_sub(self.kept_from_puts());
         let in_any_case = (self.low_log_bytes() / 4 * 3).saturating_sub(self.logged_while_low);
         let flushable = free.saturating_sub(memtable_bytes(core)) / 2;
@@ -277,14 +286,29 @@ impl Space {
         self.reserve.usual_bytes() / 8 * 5
     }
 
-    /// The `leader` has refused a put of `bytes`, or none if that is 0. This follower counts as low
-    /// while it lacks room for the put, so that it frees space for the client's next attempt.
-    pub fn make_room_for(&mut self, leader: ReplicaId, bytes: u64) {
-        let free_bytes = bytes.saturating_add(bytes.max(self.kept_from_puts()));
-        let wanted = (bytes > 0 && self.reserve.usual_bytes() > 0).then_some((leader, free_bytes));
-        if std::mem::replace(&mut self.wanted, wanted).is_some() && wanted.is_none() {
-            self.reserve.cancel_added();
-        }
+    /// The `leader` has refused a put of `bytes`, or none if that is 0.
+    pub const fn make_room_for(&mut self, leader: ReplicaId, bytes: u64) {
+        self.wanted = Some((leader, bytes));
+    }
+
+    /// Whether this follower lacks room for the put that its leader has refused, and may be able to
+    /// free enough for the client's next attempt.
+    fn can_make_room(&self, core: &Core) -> bool {
+        let of_leader = self.wanted.filter(|(leader, _)| core.raft.leader() == Some(*leader));
+        let (Some((_, bytes)), Some(free)) = (of_leader, self.free_bytes()) else { return false };
+        let needed = bytes.saturating_add(bytes.max(self.kept_from_puts()));
+        let own_bytes = core.log.live_bytes() + core.machine.snapshot_bytes();
+        bytes > self.room_for_puts(core) && needed <= free + own_bytes
+    }
+
+    /// Whether the node frees space, because it is low or makes room for a put.
+    pub const fn is_short(&self) -> bool {
+        self.is_low() || self.is_making_room
+    }
+
+    /// Whether the node drops old versions, because it is read-only or makes room for a put.
+    pub fn drops_history(&self, core: &Core) -> bool {
+        self.is_read_only(core) || self.is_making_room
     }
 
     /// The measured free space without what was written since; `None` if there is no reserve.
@@ -344,7 +368,7 @@ impl Space {
         self.reserve.is_low()
     }
 
-    /// Whether that has been so for several seconds.
+    /// Whether space has been [short](Space::is_short) for several seconds.
     pub const fn is_low_for_long(&self) -> bool {
         self.is_low_for_long
     }
@@ -439,9 +463,6 @@ impl Space {
                 self.reserve.cancel_added();
             }
         }
-        if let Some((leader, _)) = self.wanted.filter(|it| core.raft.leader() != Some(it.0)) {
-            self.make_room_for(leader, 0);
-        }
         self.note_read_only(core, now);
         if now >= self.check_at() {
             self.submit_check(core);
@@ -504,12 +525,14 @@ impl Space {
         }
         match check.free {
             Ok(free) => {
-                self.measured(now, free);
+                self.measured(core, now, free);
                 // The log's spare segments must not make the space low again.
                 let room = free.bytes.saturating_sub(core.config.reserve_bytes);
-                let room = (!self.reserve.is_low()).then_some(room);
+                let room = (!self.is_short()).then_some(room);
                 let segments = core.log.allow_spares(room);
-                self.reserve.add(segments * core.config.segment_bytes);
+                if self.is_low() {
+                    self.reserve.add(segments * core.config.segment_bytes);
+                }
             }
             // The writes themselves fail if there is no space.
             Err(e) => {
@@ -519,7 +542,7 @@ impl Space {
                 }
             }
         }
-        let is_short = self.is_read_only(core);
+        let is_short = self.drops_history(core);
         core.machine.set_short_of_space(is_short);
         self.note_read_only(core, now);
         true

@@ -141,7 +141,7 @@ impl LogRetention {
         } else {
             core.machine.releasable()
         };
-        let needs_space = space.is_low() && core.log.stats().segments > 1;
+        let needs_space = space.is_short() && core.log.stats().segments > 1;
         if needs_space && space.is_low_for_long() {
             self.kept_to = None;
             return Self::release_through(core, step, flushed);

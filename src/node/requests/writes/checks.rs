@@ -181,7 +181,7 @@ pub(super) fn check_space(
 }
 
 /// Refuses a put that a majority of the voters could not store.
-fn check_room_of_majority(
+pub(super) fn check_room_of_majority(
     cx: &mut Context,
     batch: &BatchRef<'_>,
     txn: Option<&Txn>,
@@ -193,7 +193,6 @@ fn check_room_of_majority(
     let shortage = cx.rooms.shortage(cx.now, &cx.replica, ahead, bytes);
     let Some(shortage) = shortage.filter(|_| has_puts()) else { return Ok(()) };
 
-    cx.rooms.note_refusal(cx.now, bytes);
     Err(match shortage {
         Shortage::Passing(node) => {
             let message = format!(
@@ -202,6 +201,7 @@ fn check_room_of_majority(
             cx.admission.busy(Effect::NotApplied, BusyReason::Commit, ROOM_RETRY_MS, message)
         }
         Shortage::Lasting(node) => {
+            cx.rooms.note_refusal(cx.now, bytes);
             let message = format!(
                 "the majority needs node {node}, whose disk has no room for a write of {bytes} \
                  bytes; reads and deletes still work"

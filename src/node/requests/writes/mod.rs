@@ -305,7 +305,7 @@ impl Writes {
             let place = LogIndex(first.0 + payloads.len() as u64);
             if ticket.deadline <= cx.now {
                 cx.end_expired(&ticket);
-            } else if let Err(refused) = check_space_again(cx, &ticket, &batch)
+            } else if let Err(refused) = check_space_again(cx, &ticket, &batch, self.offered_bytes)
                 .and_then(|()| barrier::check_write(cx, &batch))
                 .and_then(|()| access::check_write_again(cx, &ticket, &batch, place))
             {
@@ -631,12 +631,23 @@ pub(super) fn invalid(error: BatchError) -> Refusal {
     Refusal::new(ErrorCode::of_batch(&error), proto::Effect::NotApplied, error.to_string())
 }
 
-/// The log may have become full since the write was admitted, or a client may have raised an alarm.
-fn check_space_again(cx: &mut Context, ticket: &Ticket, batch: &[u8]) -> Result<(), Refusal> {
-    if !cx.replica.space.log_is_full() && !cx.replica.rows().alarms().is_raised() {
+/// Since the write was admitted, this node may have become the leader, its log may have become
+/// full, or a client may have raised an alarm. `ahead` is the bytes that are proposed before it.
+fn check_space_again(
+    cx: &mut Context,
+    ticket: &Ticket,
+    batch: &[u8],
+    ahead: usize,
+) -> Result<(), Refusal> {
+    let is_full = cx.replica.space.log_is_full() || cx.replica.rows().alarms().is_raised();
+    if !is_full && cx.rooms.shortage(cx.now, &cx.replica, ahead, batch.len()).is_none() {
         return Ok(());
     }
-    checks::check_space(cx, &BatchRef::of_valid(batch), ticket.txn.as_deref().map(|txn| &**txn))
+    let (batch, txn) = (BatchRef::of_valid(batch), ticket.txn.as_deref().map(|txn| &**txn));
+    if is_full {
+        checks::check_space(cx, &batch, txn)?;
+    }
+    checks::check_room_of_majority(cx, &batch, txn, ahead)
 }
 
 /// The log keeps the payloads in memory. If they are less than half of the `shared_bytes` of their
