@@ -46,17 +46,27 @@ pub fn used_memory() -> Option<u64> {
     Some(resident.saturating_sub(files) + socket_bytes().unwrap_or(0))
 }
 
-/// Only version 2 of cgroups counts these bytes against the memory limit.
 fn socket_bytes() -> Option<u64> {
-    static FILE: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+    static GROUP: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
         let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-        let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-        // A container may see its own group at the root, and the path that it has outside.
-        let files =
-            [group, ""].map(|dir| Path::new("/sys/fs/cgroup").join(dir).join("memory.stat"));
-        files.into_iter().find(|file| file.exists())
+        limited_group(Path::new("/sys/fs/cgroup"), &groups)
     });
-    let text = std::fs::read_to_string(FILE.as_ref()?).ok()?;
+    socket_bytes_of(GROUP.as_ref()?)
+}
+
+/// The directory of the process's cgroup, if it has version 2 and limits the memory. Version 1 does
+/// not charge sockets, and a group without a limit may hold many other programs.
+fn limited_group(root: &Path, groups: &str) -> Option<PathBuf> {
+    let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    // A container may see its own group at the root, and the path that it has outside.
+    let dir = [group, ""].map(|dir| root.join(dir)).into_iter().find(|dir| dir.exists())?;
+    let is_limit =
+        |name| std::fs::read_to_string(dir.join(name)).is_ok_and(|it| it.trim() != "max");
+    ["memory.max", "memory.high"].into_iter().any(is_limit).then_some(dir)
+}
+
+fn socket_bytes_of(group: &Path) -> Option<u64> {
+    let text = std::fs::read_to_string(group.join("memory.stat")).ok()?;
     text.lines().find_map(|line| line.strip_prefix("sock "))?.parse().ok()
 }
 
@@ -84,6 +94,23 @@ fn max_open_files() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sockets_count_only_in_a_limited_group_of_version_2() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| std::fs::write(root.path().join(name), text).unwrap();
+        let bytes = |groups| socket_bytes_of(&limited_group(root.path(), groups)?);
+        std::fs::create_dir(root.path().join("pod")).unwrap();
+        write("memory.stat", "anon 1\nsock 2\n");
+        write("pod/memory.stat", "anon 3\nsock 4\nsock_throttled 5\n");
+        write("pod/memory.max", "max\n");
+        assert_eq!(["0::/pod\n", "0::/\n"].map(bytes), [None; 2]);
+
+        write("pod/memory.high", "134217728\n");
+        write("memory.max", "134217728\n");
+        let groups = ["0::/pod\n", "0::/outside\n", "4:memory:/pod\n"];
+        assert_eq!(groups.map(bytes), [Some(4), Some(2), None]);
+    }
 
     #[test]
     fn this_process_uses_something() {

@@ -46,7 +46,8 @@ pub trait System {
     fn virtual_bytes(&self) -> Option<u64> {
         None
     }
-    /// The memory of the process that the kernel cannot reclaim, if the system reports it.
+    /// The memory of the process that the kernel cannot reclaim, if the system reports it. An
+    /// embedded node reports nothing, because it cannot tell its memory from its program's.
     fn used_memory(&self) -> Option<u64> {
         None
     }

@@ -79,14 +79,6 @@ impl System for GuestSystem {
         os::virtual_bytes()
     }
 
-    fn used_memory(&self) -> Option<u64> {
-        os::used_memory()
-    }
-
-    fn trim_heap(&self) {
-        os::trim_heap();
-    }
-
     fn report_ready(&self, _line: String) {
         self.guest.report(|progress| progress.was_ready = true);
     }

@@ -18,7 +18,6 @@ use crate::observation::counters::CloseReason;
 use crate::observation::limit_hits::Limit;
 use beachdb_base::Nanos;
 use beachdb_base::limits::reserve_for_others;
-use beachdb_node::Event;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
 /// The buffers of an HTTP/2 connection take up to twice this much, even if it is idle.
@@ -57,7 +56,8 @@ impl ConnectionLimits {
         let ranked = rank(cx.now, clients, most, Connection::is_http2);
         self.http2_bound = ranked.len().min(most);
 
-        let error = no_memory("the server has no memory for more HTTP/2 connections");
+        let message = "the server has no memory for more HTTP/2 connections";
+        let error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
         for key in ranked.into_iter().skip(most) {
             let Client { connection, caller, .. } = &mut clients[key];
             if cx.hit(Limit::Http2Connections, caller.address) {
@@ -89,41 +89,28 @@ fn threshold(cx: &Context, clients: &Clients, eighths: u64) -> u64 {
 fn limit_memory(cx: &mut Context, clients: &mut Clients) {
     let share = cx.limits.connection_bytes;
     if clients.buffer_bytes() / 2 < share
-        || !cx.memory_gauge.surely_exceeds(cx.now, threshold(cx, clients, 7))
+        || !cx.memory_gauge.exceeds(cx.now, threshold(cx, clients, 7))
     {
         return;
     }
 
     let kept_bytes = clients.buffer_bytes() - share;
-    let error = no_memory("the server has no memory for this connection");
     for key in rank(cx.now, clients, clients.len(), |_| true).into_iter().rev() {
         if clients.buffer_bytes() <= kept_bytes {
-            return;
+            break;
         }
-        let Client { connection, caller, socket, .. } = &clients[key];
-        if cx.hit(Limit::ConnectionMemory, caller.address) {
+        let address = clients[key].caller.address;
+        if cx.hit(Limit::ConnectionMemory, address) {
             log::warn!(
-                "clients: closed connections for lack of memory, give the node more memory client={} connections={}",
-                caller.address,
+                "clients: closed connections for lack of memory, give the node more memory client={address} connections={}",
                 clients.len()
             );
         }
         cx.counters.refused += 1;
-
-        // A busy native connection gets no error, because the error would claim that its requests
-        // were not applied.
-        if socket.is_handshaking() || !connection.speaks_etcd() && connection.idle_since().is_none()
-        {
-            clients.close(cx, key, CloseReason::Killed);
-        } else {
-            clients.refuse(cx.now, key, &error);
-            cx.step(cx.now, Event::ConnectionClosed { conn: key.number() });
-        }
+        // A connection that waited to send an error would keep its memory.
+        clients.close(cx, key, CloseReason::Killed);
     }
-}
-
-fn no_memory(message: &str) -> ErrorReply {
-    ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message)
+    cx.memory_gauge.trim();
 }
 
 /// The connections that count against a limit of `most`. The last one is closed first.

@@ -39,21 +39,13 @@ impl MemoryGauge {
         self.used_bytes > limit
     }
 
-    /// Like [`MemoryGauge::exceeds`], but never counts freed memory. Each excess costs a trim, so
-    /// the caller must then free memory.
-    pub fn surely_exceeds(&mut self, now: Nanos, limit: u64) -> bool {
-        self.exceeds(now, limit) && {
-            self.trim();
-            self.used_bytes > limit
-        }
-    }
-
     fn measure(&mut self, now: Nanos) {
         self.used_bytes = self.system.used_memory().unwrap_or(0);
         self.next_measurement = now.plus(FRESH_NS);
     }
 
-    fn trim(&mut self) {
+    /// Returns freed memory to the system, and measures again.
+    pub fn trim(&mut self) {
         let began = self.clock.now();
         self.system.trim_heap();
         let now = self.clock.now();

@@ -66,11 +66,9 @@ fn short_memory_closes_idle_connections_and_then_the_newest() {
     let Assembled { it, small, .. } = &mut loop_;
     it.cx.limits.process_bytes = 0;
     turn_until(it, &clock, |it| it.cx.counters.refused > 0);
-    assert_eq!(hear(&mut idle), REFUSED);
-    assert_eq!(hear(&mut newest), None, "its request has an unknown outcome");
+    assert_eq!([hear(&mut idle), hear(&mut newest)], [None; 2]);
 
     // The memory is still short, but the others take less than twice their share.
-    drop(idle);
     clock.advance(1_000_000_000);
     turn_until(it, &clock, |it| it.clients.len() == 3);
     assert_eq!((it.cx.counters.refused, small.borrow().closed), (2, 2));
