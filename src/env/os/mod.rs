@@ -52,7 +52,7 @@ pub use random::OsRandom;
 pub use turns::take_turns;
 pub use usage::{Usage, boot_id, usage, wall_clock};
 #[doc(hidden)]
-pub use usage::{used_memory, virtual_bytes};
+pub use usage::{UsedMemory, used_memory, virtual_bytes};
 
 use super::{Clock, Env};
 use beachdb_base::Nanos;

@@ -38,12 +38,21 @@ pub fn virtual_bytes() -> Option<u64> {
     platform::memory_bytes().map(|[all, ..]| all)
 }
 
-/// The memory of the process that the kernel cannot reclaim: the resident pages that belong to no
-/// file, and the queues of the sockets if its cgroup is charged for them.
+/// The memory of the process that the kernel cannot reclaim.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct UsedMemory {
+    /// The resident pages that belong to no file.
+    pub heap_bytes: u64,
+    /// The queues of the sockets, if they count against the limit of its cgroup.
+    pub socket_bytes: u64,
+}
+
+/// Asks the system; takes tens of microseconds.
 #[must_use]
-pub fn used_memory() -> Option<u64> {
+pub fn used_memory() -> Option<UsedMemory> {
     let [_, resident, files] = platform::memory_bytes()?;
-    Some(resident.saturating_sub(files) + socket_bytes().unwrap_or(0))
+    let socket_bytes = socket_bytes().unwrap_or(0);
+    Some(UsedMemory { heap_bytes: resident.saturating_sub(files), socket_bytes })
 }
 
 fn socket_bytes() -> Option<u64> {
@@ -119,7 +128,7 @@ mod tests {
         let after = usage();
         assert!(before.cpu > Some(Duration::ZERO) && after.cpu >= before.cpu, "{after:?}");
         assert!(after.resident_bytes > Some(1 << 20), "{after:?}");
-        assert!(used_memory() > Some(0));
+        assert!(used_memory().is_some_and(|used| used.heap_bytes > 0));
         assert!(after.max_open_files >= after.open_files, "{after:?}");
         drop(file);
         assert_eq!(boot_id().map(|id| id.len()), Some(36), "a UUID");

@@ -9,7 +9,7 @@ use crate::observation::logging::print_line;
 use crate::observation::recorder::{self, Dumper};
 use crate::settings::process;
 use beachdb_env::net::Network;
-use beachdb_env::os::{self, OsRandom, Usage};
+use beachdb_env::os::{self, OsRandom, Usage, UsedMemory};
 use beachdb_env::{Env, Random};
 use beachdb_node::{NodeConfig, OpenError};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
@@ -46,13 +46,10 @@ pub trait System {
     fn virtual_bytes(&self) -> Option<u64> {
         None
     }
-    /// The memory of the process that the kernel cannot reclaim, if the system reports it. An
-    /// embedded node reports nothing, because it cannot tell its memory from its program's.
-    fn used_memory(&self) -> Option<u64> {
+    /// `None` for an embedded node, because it cannot tell its memory from its program's.
+    fn heap(&self) -> Option<Rc<dyn Heap>> {
         None
     }
-    /// Returns the heap's free pages to the system.
-    fn trim_heap(&self) {}
     /// Prints the `ready` line, and notifies the service manager.
     fn report_ready(&self, line: String);
     /// Runs work for which nothing waits.
@@ -64,6 +61,26 @@ pub trait System {
     /// Whether the process exits after the loops have ended.
     fn ends_process(&self) -> bool {
         true
+    }
+}
+
+/// The memory of a process.
+pub trait Heap {
+    /// The memory that the kernel cannot reclaim, if the system reports it.
+    fn used_memory(&self) -> Option<UsedMemory>;
+    /// Returns the free pages to the system.
+    fn trim(&self);
+}
+
+struct OsHeap;
+
+impl Heap for OsHeap {
+    fn used_memory(&self) -> Option<UsedMemory> {
+        os::used_memory()
+    }
+
+    fn trim(&self) {
+        os::trim_heap();
     }
 }
 
@@ -137,12 +154,8 @@ impl System for OsSystem {
         os::virtual_bytes()
     }
 
-    fn used_memory(&self) -> Option<u64> {
-        os::used_memory()
-    }
-
-    fn trim_heap(&self) {
-        os::trim_heap();
+    fn heap(&self) -> Option<Rc<dyn Heap>> {
+        Some(Rc::new(OsHeap))
     }
 
     fn report_ready(&self, line: String) {

@@ -14,7 +14,7 @@
 //! connection if its user has at most 7/8 of the connections.
 
 use super::client_table::Clients;
-use super::connection_limits::lacks_memory;
+use super::connection_limits::{QUEUE_BYTES, lacks_memory};
 use super::context::Context;
 use super::handshakes::Handshakes;
 use super::service::Node;
@@ -138,6 +138,8 @@ impl Acceptor {
             match self.listeners.as_mut().map(|listeners| listeners.accept_due(cx.now)) {
                 Some(Ok(Some(accepted))) => {
                     self.is_failing = false;
+                    // The kernel now charges the node for the bytes that have already arrived.
+                    cx.memory_gauge.note_growth(QUEUE_BYTES);
                     let address = accepted.from.ip();
                     let full = reached_limit(cx, clients).filter(|full| {
                         !handshakes.make_room_for(cx, clients, address, full.limit)

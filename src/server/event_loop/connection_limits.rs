@@ -8,6 +8,8 @@
 //! | 3/4 of its memory | their [share](super::reloading::Limits::connection_bytes) | A new one must replace another |
 //! | 7/8 of its memory | twice their share | The loop closes enough of them to free one share |
 //!
+//! The memory of connections includes the queues of their sockets, if the cgroup is charged for them.
+//!
 //! Invariant: whatever else fills the memory, connections keep their share.
 
 use super::client_table::Clients;
@@ -25,6 +27,8 @@ const OUTPUT_PER_HTTP2: usize = 20 << 10;
 /// A connection without a login counts as this many. It cannot count as more than all others,
 /// because every new connection begins without a login.
 const NO_LOGIN_WEIGHT: u64 = 8;
+/// What the kernel usually queues for a socket that the loop has not read yet.
+pub(super) const QUEUE_BYTES: usize = 256 << 10;
 
 /// Closes the connections for which there is no memory.
 #[derive(Default)]
@@ -75,30 +79,48 @@ impl ConnectionLimits {
 
 /// Whether the process lacks memory for another connection.
 pub(super) fn lacks_memory(cx: &mut Context, clients: &Clients) -> bool {
-    clients.buffer_bytes() >= cx.limits.connection_bytes
-        && cx.memory_gauge.exceeds(cx.now, threshold(cx, clients, 6))
+    exceeds(cx, clients, 6, 1)
 }
 
-/// This many eighths of the memory, without the kernel's part of each connection.
-fn threshold(cx: &Context, clients: &Clients, eighths: u64) -> u64 {
-    (cx.limits.process_bytes / 8 * eighths).saturating_sub((clients.len() * SOCKET_BYTES) as u64)
+/// Whether the process uses more than `eighths` of its memory, and connections take `shares`.
+fn exceeds(cx: &mut Context, clients: &Clients, eighths: u64, shares: usize) -> bool {
+    let least = cx.limits.connection_bytes.saturating_mul(shares);
+    let kernel_bytes = (clients.len() * SOCKET_BYTES) as u64;
+    let limit = (cx.limits.process_bytes / 8 * eighths).saturating_sub(kernel_bytes);
+
+    // A few connections are never the cause, and need no measurement.
+    clients.buffer_bytes() + clients.len() * QUEUE_BYTES >= least
+        && cx.memory_gauge.exceeds(cx.now, limit)
+        && clients.buffer_bytes() + queued_bytes(cx) >= least
+}
+
+/// This region's part of the queues of all sockets.
+const fn queued_bytes(cx: &Context) -> usize {
+    cx.memory_gauge.socket_bytes() as usize / cx.limits.regions
 }
 
 /// Closes some connections before the kernel would kill the process. They were accepted while there
-/// was room, but their buffers and the caches have grown since.
+/// was room, but their buffers, their queues, or the caches have grown since.
 fn limit_memory(cx: &mut Context, clients: &mut Clients) {
-    let share = cx.limits.connection_bytes;
-    if clients.buffer_bytes() / 2 < share
-        || !cx.memory_gauge.exceeds(cx.now, threshold(cx, clients, 7))
-    {
+    if !exceeds(cx, clients, 7, 2) {
         return;
     }
 
-    let kept_bytes = clients.buffer_bytes() - share;
-    for key in rank(cx.now, clients, clients.len(), |_| true).into_iter().rev() {
-        if clients.buffer_bytes() <= kept_bytes {
-            break;
-        }
+    // If the queues take a whole share, their connections are closed before the idle ones.
+    let queued_bytes = queued_bytes(cx);
+    let has_queue = |client: &Client| client.readable || !client.connection.output().is_empty();
+    let queue_bytes = queued_bytes / clients.values().filter(|it| has_queue(it)).count().max(1);
+    let mut ranked = rank(cx.now, clients, clients.len(), |_| true);
+    if queued_bytes >= cx.limits.connection_bytes {
+        ranked.sort_by_key(|key| has_queue(&clients[*key]));
+    }
+
+    let mut freed_bytes = 0;
+    while freed_bytes < cx.limits.connection_bytes
+        && let Some(key) = ranked.pop()
+    {
+        freed_bytes += clients[key].buffer_bytes();
+        freed_bytes += if has_queue(&clients[key]) { queue_bytes } else { 0 };
         let address = clients[key].caller.address;
         if cx.hit(Limit::ConnectionMemory, address) {
             log::warn!(

@@ -104,7 +104,7 @@ impl Context {
             now,
             responding_at: Nanos::ZERO,
             network: system.network(),
-            memory_gauge: MemoryGauge::new(Rc::clone(&system), Arc::clone(&env.clock)),
+            memory_gauge: MemoryGauge::new(system.heap(), Arc::clone(&env.clock)),
             system,
             clock: env.clock,
             disk: env.disk,

@@ -3,53 +3,82 @@
 //! Freed blocks stay resident inside the heap. So before the gauge reports an excess, it returns
 //! them to the system and measures again. Otherwise, a shortage would outlast its cause.
 
-use crate::daemon::system::System;
+use crate::daemon::system::Heap;
 use beachdb_base::Nanos;
 use beachdb_env::Clock;
+use beachdb_env::os::UsedMemory;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// A measurement takes tens of microseconds, so the gauge reuses it for this long.
-const FRESH_NS: u64 = 2_000_000;
+/// The fastest growth that the gauge expects. It measures again before the limit can be reached.
+const BYTES_PER_NS: u64 = 2;
+/// A measurement takes tens of microseconds, so the gauge reuses it until this much growth is
+/// possible.
+const LEAST_GROWTH_BYTES: u64 = 4 << 20;
 /// The pause after a trim, as a multiple of the trim's duration.
 const TRIM_PAUSES: u64 = 100;
 
 pub(super) struct MemoryGauge {
-    system: Rc<dyn System>,
+    heap: Option<Rc<dyn Heap>>,
     clock: Arc<dyn Clock>,
     /// 0 if the system does not report it.
-    used_bytes: u64,
-    next_measurement: Nanos,
+    used: UsedMemory,
+    measured_at: Nanos,
+    /// The sudden growth that may have happened since then.
+    added_bytes: u64,
     next_trim: Nanos,
 }
 
 impl MemoryGauge {
-    pub fn new(system: Rc<dyn System>, clock: Arc<dyn Clock>) -> Self {
-        Self { system, clock, used_bytes: 0, next_measurement: Nanos::ZERO, next_trim: Nanos::ZERO }
+    pub fn new(heap: Option<Rc<dyn Heap>>, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            heap,
+            clock,
+            used: UsedMemory::default(),
+            measured_at: Nanos::ZERO,
+            added_bytes: u64::MAX,
+            next_trim: Nanos::ZERO,
+        }
+    }
+
+    /// The process may have grown by `bytes` at once.
+    pub const fn note_growth(&mut self, bytes: usize) {
+        self.added_bytes = self.added_bytes.saturating_add(bytes as u64);
     }
 
     /// Whether the process uses more than `limit`. Between two trims, freed memory may still count.
     pub fn exceeds(&mut self, now: Nanos, limit: u64) -> bool {
-        if now >= self.next_measurement {
+        let growth = self.added_bytes.saturating_add(now.since(self.measured_at) * BYTES_PER_NS);
+        if growth >= limit.saturating_sub(self.used_bytes()).max(LEAST_GROWTH_BYTES) {
             self.measure(now);
         }
-        if self.used_bytes > limit && now >= self.next_trim {
+        if self.used_bytes() > limit && now >= self.next_trim {
             self.trim();
         }
-        self.used_bytes > limit
+        self.used_bytes() > limit
     }
 
-    fn measure(&mut self, now: Nanos) {
-        self.used_bytes = self.system.used_memory().unwrap_or(0);
-        self.next_measurement = now.plus(FRESH_NS);
+    /// The last measured part that belongs to the queues of sockets.
+    pub const fn socket_bytes(&self) -> u64 {
+        self.used.socket_bytes
     }
 
     /// Returns freed memory to the system, and measures again.
     pub fn trim(&mut self) {
         let began = self.clock.now();
-        self.system.trim_heap();
+        self.heap.iter().for_each(|heap| heap.trim());
         let now = self.clock.now();
         self.next_trim = now.plus(TRIM_PAUSES * now.since(began));
         self.measure(now);
+    }
+
+    /// The queues count twice, because they also grow while the loop does not run.
+    const fn used_bytes(&self) -> u64 {
+        self.used.heap_bytes + 2 * self.used.socket_bytes
+    }
+
+    fn measure(&mut self, now: Nanos) {
+        self.used = self.heap.as_ref().and_then(|heap| heap.used_memory()).unwrap_or_default();
+        (self.measured_at, self.added_bytes) = (now, 0);
     }
 }

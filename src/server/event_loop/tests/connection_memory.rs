@@ -1,6 +1,36 @@
-//! A process that is short of memory. The loop measures the real process, so the tests change its limits.
+//! A process that is short of memory.
 
 use super::*;
+use crate::daemon::system::Heap;
+use beachdb_env::os::UsedMemory;
+use std::cell::Cell;
+
+const MIB: u64 = 1 << 20;
+
+/// The memory of a process that may use 800 MiB.
+#[derive(Default)]
+struct Pretended {
+    used: Cell<UsedMemory>,
+    /// The part of the heap that a trim returns.
+    free_bytes: Cell<u64>,
+}
+
+impl Pretended {
+    fn set(&self, heap_mib: u64, socket_bytes: u64) {
+        self.used.set(UsedMemory { heap_bytes: heap_mib * MIB, socket_bytes });
+    }
+}
+
+impl Heap for Pretended {
+    fn used_memory(&self) -> Option<UsedMemory> {
+        Some(self.used.get())
+    }
+
+    fn trim(&self) {
+        let used = self.used.get();
+        self.used.set(UsedMemory { heap_bytes: used.heap_bytes - self.free_bytes.take(), ..used });
+    }
+}
 
 /// Runs turns until `done`.
 fn turn_until(it: &mut EventLoop, clock: &sim::SimClock, done: impl Fn(&EventLoop) -> bool) {
@@ -19,17 +49,20 @@ fn add(loop_: &mut Assembled, clock: &sim::SimClock, request: Request<'_>) -> Cl
     let mut client = Client::connect(loop_.listen).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     send(&mut client, request, 1);
-    clock.advance(1_000_000);
+    clock.advance(500_000_000);
     turn_until(&mut loop_.it, clock, |it| handled(it) > before);
     client
 }
 
 /// A loop whose share is two connections. Its first client waits for a reply.
-fn with_share_of_two(clock: &sim::SimClock) -> (Assembled, Client) {
-    let mut loop_ = by_hand(clock);
+fn with_share_of_two(clock: &sim::SimClock) -> (Assembled, Rc<Pretended>, Client) {
+    let (mut loop_, heap) = (by_hand(clock), Rc::<Pretended>::default());
     let first = add(&mut loop_, clock, GET);
-    loop_.it.cx.limits.connection_bytes = 2 * loop_.it.clients.buffer_bytes();
-    (loop_, first)
+    let cx = &mut loop_.it.cx;
+    cx.memory_gauge = memory_gauge::MemoryGauge::new(Some(heap.clone()), Arc::clone(&cx.clock));
+    cx.limits.process_bytes = 800 * MIB;
+    cx.limits.connection_bytes = 2 * loop_.it.clients.buffer_bytes();
+    (loop_, heap, first)
 }
 
 const REFUSED: Option<(u64, u32)> = Some((0, ErrorCode::TooManyConnections.status()));
@@ -38,8 +71,8 @@ const REFUSED: Option<(u64, u32)> = Some((0, ErrorCode::TooManyConnections.statu
 #[test]
 fn short_memory_refuses_only_connections_beyond_their_share() {
     let clock = sim::SimClock::new();
-    let (mut loop_, _first) = with_share_of_two(&clock);
-    loop_.it.cx.limits.process_bytes = 0;
+    let (mut loop_, heap, _first) = with_share_of_two(&clock);
+    heap.set(601, 0);
     let mut second = add(&mut loop_, &clock, Request::Ping);
     assert_eq!(hear(&mut second), Some((1, 0)));
     assert_eq!(hear(&mut add(&mut loop_, &clock, Request::Ping)), REFUSED);
@@ -50,7 +83,7 @@ fn short_memory_refuses_only_connections_beyond_their_share() {
     assert_eq!(hear(&mut third), Some((1, 0)));
     assert_eq!(hear(&mut second), Some((0, ErrorCode::IdleTimeout.status())));
 
-    loop_.it.cx.limits.process_bytes = u64::MAX;
+    heap.free_bytes.set(2 * MIB);
     assert_eq!(hear(&mut add(&mut loop_, &clock, Request::Ping)), Some((1, 0)));
 }
 
@@ -58,13 +91,19 @@ fn short_memory_refuses_only_connections_beyond_their_share() {
 #[test]
 fn short_memory_closes_idle_connections_and_then_the_newest() {
     let clock = sim::SimClock::new();
-    let (mut loop_, _first) = with_share_of_two(&clock);
+    let (mut loop_, heap, _first) = with_share_of_two(&clock);
     let mut idle = add(&mut loop_, &clock, Request::Ping);
     assert_eq!(hear(&mut idle), Some((1, 0)));
     let [_older, _old, mut newest] = [(); 3].map(|()| add(&mut loop_, &clock, GET));
 
     let Assembled { it, small, .. } = &mut loop_;
-    it.cx.limits.process_bytes = 0;
+    heap.set(699, 0);
+    clock.advance(500_000_000);
+    turn_until(it, &clock, |_| true);
+    assert_eq!(it.clients.len(), 5);
+
+    heap.set(701, 0);
+    clock.advance(500_000_000);
     turn_until(it, &clock, |it| it.cx.counters.refused > 0);
     assert_eq!([hear(&mut idle), hear(&mut newest)], [None; 2]);
 
@@ -72,6 +111,22 @@ fn short_memory_closes_idle_connections_and_then_the_newest() {
     clock.advance(1_000_000_000);
     turn_until(it, &clock, |it| it.clients.len() == 3);
     assert_eq!((it.cx.counters.refused, small.borrow().closed), (2, 2));
+}
+
+/// Guarantee: M16
+#[test]
+fn full_sockets_are_closed_before_idle_ones() {
+    let clock = sim::SimClock::new();
+    let (mut loop_, heap, _first) = with_share_of_two(&clock);
+    let _others = [Request::Ping, GET].map(|request| add(&mut loop_, &clock, request));
+    let Assembled { it, .. } = &mut loop_;
+    let keys = it.clients.keys();
+
+    heap.set(600, 51 * MIB);
+    it.cx.now = clock.now().plus(500_000_000);
+    it.clients[keys[0]].readable = true;
+    it.connection_limits.enforce(&mut it.cx, &mut it.clients);
+    assert_eq!(it.clients.keys(), keys[1..]);
 }
 
 /// Guarantee: M4
