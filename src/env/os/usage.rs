@@ -63,15 +63,16 @@ fn socket_bytes() -> Option<u64> {
     socket_bytes_of(GROUP.as_ref()?)
 }
 
-/// The directory of the process's cgroup, if it has version 2 and limits the memory. Version 1 does
-/// not charge sockets, and a group without a limit may hold many other programs.
+/// The directory of the process's cgroup, if it has version 2 and is below a memory limit. Version
+/// 1 does not charge sockets, and a group without a limit may hold many other programs.
 fn limited_group(root: &Path, groups: &str) -> Option<PathBuf> {
     let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
     // A container may see its own group at the root, and the path that it has outside.
     let dir = [group, ""].map(|dir| root.join(dir)).into_iter().find(|dir| dir.exists())?;
-    let is_limit =
-        |name| std::fs::read_to_string(dir.join(name)).is_ok_and(|it| it.trim() != "max");
-    ["memory.max", "memory.high"].into_iter().any(is_limit).then_some(dir)
+    let is_limit = |file: PathBuf| std::fs::read_to_string(file).is_ok_and(|it| it.trim() != "max");
+    let above = dir.ancestors().take_while(|dir| dir.starts_with(root));
+    let mut files = above.flat_map(|dir| ["memory.max", "memory.high"].map(|name| dir.join(name)));
+    files.any(is_limit).then(|| dir.clone())
 }
 
 fn socket_bytes_of(group: &Path) -> Option<u64> {
@@ -116,6 +117,9 @@ mod tests {
         assert_eq!(["0::/pod\n", "0::/\n"].map(bytes), [None; 2]);
 
         write("pod/memory.high", "134217728\n");
+        assert_eq!(bytes("0::/pod\n"), Some(4));
+
+        write("pod/memory.high", "max\n");
         write("memory.max", "134217728\n");
         let groups = ["0::/pod\n", "0::/outside\n", "4:memory:/pod\n"];
         assert_eq!(groups.map(bytes), [Some(4), Some(2), None]);

@@ -10,8 +10,8 @@
 //! While [memory is short](super::connection_limits), the current number of connections is the
 //! limit.
 //!
-//! So neither silent clients nor one user can lock out others. An active client keeps its
-//! connection if its user has at most 7/8 of the connections.
+//! So neither silent clients nor one user can lock out others. This module never closes an active
+//! client whose user has at most 7/8 of the connections.
 
 use super::client_table::Clients;
 use super::connection_limits::{QUEUE_BYTES, lacks_memory};

@@ -8,7 +8,8 @@
 //! | 3/4 of its memory | their [share](super::reloading::Limits::connection_bytes) | A new one must replace another |
 //! | 7/8 of its memory | twice their share | The loop closes enough of them to free one share |
 //!
-//! The memory of connections includes the queues of their sockets, if the cgroup is charged for them.
+//! The memory of connections includes the queues of their sockets, if the cgroup is charged for
+//! them.
 //!
 //! Invariant: whatever else fills the memory, connections keep their share.
 
@@ -27,7 +28,8 @@ const OUTPUT_PER_HTTP2: usize = 20 << 10;
 /// A connection without a login counts as this many. It cannot count as more than all others,
 /// because every new connection begins without a login.
 const NO_LOGIN_WEIGHT: u64 = 8;
-/// What the kernel usually queues for a socket that the loop has not read yet.
+/// What the kernel usually queues for a socket that the loop has not read yet. No connection is
+/// blamed for more.
 pub(super) const QUEUE_BYTES: usize = 256 << 10;
 
 /// Closes the connections for which there is no memory.
@@ -88,15 +90,26 @@ fn exceeds(cx: &mut Context, clients: &Clients, eighths: u64, shares: usize) -> 
     let kernel_bytes = (clients.len() * SOCKET_BYTES) as u64;
     let limit = (cx.limits.process_bytes / 8 * eighths).saturating_sub(kernel_bytes);
 
-    // A few connections are never the cause, and need no measurement.
+    // The first condition only saves measurements.
     clients.buffer_bytes() + clients.len() * QUEUE_BYTES >= least
         && cx.memory_gauge.exceeds(cx.now, limit)
-        && clients.buffer_bytes() + queued_bytes(cx) >= least
+        && clients.buffer_bytes() + queues(cx, clients).1 >= least
 }
 
-/// This region's part of the queues of all sockets.
-const fn queued_bytes(cx: &Context) -> usize {
-    cx.memory_gauge.socket_bytes() as usize / cx.limits.regions
+fn has_queue(client: &Client) -> bool {
+    client.readable || !client.connection.output().is_empty()
+}
+
+/// The number of connections with a queue, and their part of the queues of all sockets. The rest may
+/// belong to other regions, to peers, or to a few stalled clients.
+fn queues(cx: &Context, clients: &Clients) -> (usize, usize) {
+    match cx.memory_gauge.socket_bytes() as usize {
+        0 => (0, 0),
+        all_bytes => {
+            let count = clients.values().filter(|client| has_queue(client)).count();
+            (count, all_bytes.min(count * QUEUE_BYTES))
+        }
+    }
 }
 
 /// Closes some connections before the kernel would kill the process. They were accepted while there
@@ -107,9 +120,8 @@ fn limit_memory(cx: &mut Context, clients: &mut Clients) {
     }
 
     // If the queues take a whole share, their connections are closed before the idle ones.
-    let queued_bytes = queued_bytes(cx);
-    let has_queue = |client: &Client| client.readable || !client.connection.output().is_empty();
-    let queue_bytes = queued_bytes / clients.values().filter(|it| has_queue(it)).count().max(1);
+    let (count, queued_bytes) = queues(cx, clients);
+    let queue_bytes = queued_bytes / count.max(1);
     let mut ranked = rank(cx.now, clients, clients.len(), |_| true);
     if queued_bytes >= cx.limits.connection_bytes {
         ranked.sort_by_key(|key| has_queue(&clients[*key]));

@@ -21,7 +21,7 @@ const TRIM_PAUSES: u64 = 100;
 pub(super) struct MemoryGauge {
     heap: Option<Rc<dyn Heap>>,
     clock: Arc<dyn Clock>,
-    /// 0 if the system does not report it.
+    /// The last measurement. It is zero if the system reports nothing.
     used: UsedMemory,
     measured_at: Nanos,
     /// The sudden growth that may have happened since then.

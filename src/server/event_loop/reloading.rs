@@ -19,8 +19,6 @@ pub struct Limits {
     pub process_bytes: u64,
     /// The memory that connections may take even if the process is short of it.
     pub connection_bytes: usize,
-    /// The number of regions that share the process.
-    pub regions: usize,
     /// The memory limits of the client connections.
     pub memory: RequestMemory,
     /// The timeouts of client connections.
@@ -46,7 +44,6 @@ impl Limits {
         Self {
             max_connections,
             process_bytes,
-            regions: regions.max(1),
             connection_bytes: budget.connection_bytes(process_bytes),
             memory: budget.request_memory(),
             timeouts: Timeouts::of(config),

@@ -210,7 +210,6 @@ fn limits(max_connections: usize, timeouts: Timeouts) -> Limits {
     Limits {
         max_connections,
         process_bytes: u64::MAX,
-        regions: 1,
         connection_bytes: usize::MAX,
         memory: RequestMemory::default(),
         timeouts,

@@ -124,6 +124,9 @@ fn full_sockets_are_closed_before_idle_ones() {
 
     heap.set(600, 51 * MIB);
     it.cx.now = clock.now().plus(500_000_000);
+    it.connection_limits.enforce(&mut it.cx, &mut it.clients);
+    assert_eq!(it.clients.keys(), keys, "the queues belong to other sockets");
+
     it.clients[keys[0]].readable = true;
     it.connection_limits.enforce(&mut it.cx, &mut it.clients);
     assert_eq!(it.clients.keys(), keys[1..]);
