@@ -145,6 +145,10 @@ impl Rooms {
                 Some(_) => with_room += 1,
                 None if voter == replica.id() || silent_ns < patience_ns => with_room += 1,
                 None if is_linked && replies(voter) => with_room += 1,
+                // Its link may be back soon, and a put would then still be in the log.
+                None if silent_ns < GONE_NS && report.is_some_and(&lacks_room) => {
+                    lacking = Some(voter.node);
+                }
                 None => {}
             }
         }

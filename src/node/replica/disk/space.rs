@@ -286,19 +286,27 @@ impl Space {
         self.reserve.usual_bytes() / 8 * 5
     }
 
-    /// The `leader` has refused a put of `bytes`, or none if that is 0.
+    /// Records the size of the put that `leader` has refused; 0 means none.
     pub const fn make_room_for(&mut self, leader: ReplicaId, bytes: u64) {
         self.wanted = Some((leader, bytes));
     }
 
-    /// Whether this follower lacks room for the put that its leader has refused, and may be able to
-    /// free enough for the client's next attempt.
+    /// The size of the put that the present leader has refused; 0 if there is none.
+    fn wanted_bytes(&self, core: &Core) -> u64 {
+        self.wanted.filter(|(leader, _)| core.raft.leader() == Some(*leader)).map_or(0, |it| it.1)
+    }
+
+    /// Whether this follower lacks room for that put, and may be able to free enough for the
+    /// client's next attempt.
     fn can_make_room(&self, core: &Core) -> bool {
-        let of_leader = self.wanted.filter(|(leader, _)| core.raft.leader() == Some(*leader));
-        let (Some((_, bytes)), Some(free)) = (of_leader, self.free_bytes()) else { return false };
+        let bytes = self.wanted_bytes(core);
+        if bytes <= self.room_for_puts(core) {
+            return false;
+        }
         let needed = bytes.saturating_add(bytes.max(self.kept_from_puts()));
-        let own_bytes = core.log.live_bytes() + core.machine.snapshot_bytes();
-        bytes > self.room_for_puts(core) && needed <= free + own_bytes
+        let old_bytes =
+            core.machine.snapshot_bytes().saturating_sub(core.machine.space().live_bytes);
+        needed <= self.free_bytes().unwrap_or(0) + core.log.live_bytes() + old_bytes
     }
 
     /// Whether the node frees space, because it is low or makes room for a put.
@@ -308,7 +316,7 @@ impl Space {
 
     /// Whether the node drops old versions, because it is read-only or makes room for a put.
     pub fn drops_history(&self, core: &Core) -> bool {
-        self.is_read_only(core) || self.is_making_room
+        self.is_read_only(core) || self.is_making_room && !core.is_running_leader()
     }
 
     /// The measured free space without what was written since; `None` if there is no reserve.
@@ -348,6 +356,10 @@ impl Space {
             return true;
         }
 
+        if !self.is_low() {
+            // The time in which it has made room for another put does not count as waiting.
+            (self.low_since, self.is_low_for_long) = (None, false);
+        }
         self.awaited = Some(Awaited { term, entry: (large.index, large.term), bytes });
         self.next_check = Nanos::ZERO;
         false
@@ -528,6 +540,7 @@ impl Space {
                 self.measured(core, now, free);
                 // The log's spare segments must not make the space low again.
                 let room = free.bytes.saturating_sub(core.config.reserve_bytes);
+                let room = room.saturating_sub(self.wanted_bytes(core).saturating_mul(2));
                 let room = (!self.is_short()).then_some(room);
                 let segments = core.log.allow_spares(room);
                 if self.is_low() {
