@@ -6,8 +6,8 @@ use beachdb_base::{ClusterUid, LogIndex, NodeId};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::internal::{
-    ClusterIdentity, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_NOTICES, FEATURE_STRAIN,
-    FEATURE_TIMEOUTS, Notice, Pulse, Strain,
+    ClusterIdentity, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_NOTICES, FEATURE_ROOM, FEATURE_STRAIN,
+    FEATURE_TIMEOUTS, Notice, Pulse, Room, Strain,
 };
 use beachdb_proto::peer::{self, PeerFrame, PeerMessage};
 
@@ -51,6 +51,14 @@ fn released_pulse_keeps_its_timeout_and_idle_flag() {
     let frame = from_hex(include_str!("../../released/0.5.0/pulse.hex"));
     let pulse = Pulse::decode(&frame).expect("a pulse");
     assert_eq!((pulse.election_timeout_ns, pulse.is_idle), (Some(1_000_000_000), true));
+}
+
+#[test]
+fn released_pulse_keeps_its_room() {
+    assert_eq!(FEATURE_ROOM, 1 << 32);
+    let frame = from_hex(include_str!("../../released/0.5.0/pulse-with-room.hex"));
+    let pulse = Pulse::decode(&frame).expect("a pulse");
+    assert_eq!(pulse.room, Some(Room { bytes: 0x6_0995_8e8c, wanted_bytes: 0 }));
 }
 
 #[test]
