@@ -86,8 +86,8 @@ impl Rooms {
         self.reports.insert(from, Report { at: now, fresh_ns, room_bytes, covered_bytes, next });
     }
 
-    /// Records a refused put of `bytes`. Small puts are ignored, because a follower without room for
-    /// one is already freeing space.
+    /// Records a refused put of `bytes`. Small puts are ignored, because a follower without room
+    /// for one is already freeing space.
     pub const fn note_refusal(&mut self, now: Nanos, bytes: usize) {
         if bytes >= LARGE_WRITE_BYTES && bytes as u64 >= self.wanted_bytes(now) {
             self.wanted = (bytes as u64, now.plus(WANTED_NS));

@@ -176,13 +176,14 @@ impl Acceptor {
         if let Some(Full { limit, most }) = full {
             cx.counters.refused += 1;
             if cx.hit(limit, peer) {
-                let remedy = match limit {
-                    Limit::ConnectionMemory => "give the node more memory",
-                    _ => "raise max-connections",
-                };
-                log::warn!(
-                    "clients: refused a connection, {remedy} to allow more client={peer} limit={most}"
-                );
+                match limit {
+                    Limit::ConnectionMemory => log::warn!(
+                        "clients: refused a connection, give the node more memory to allow more client={peer} limit={most}"
+                    ),
+                    _ => log::warn!(
+                        "clients: refused a connection, raise max-connections to allow more client={peer} limit={most}"
+                    ),
+                }
             }
             if clients.refused() >= MAX_REFUSED {
                 return;

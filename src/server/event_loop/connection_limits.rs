@@ -5,9 +5,10 @@
 //!
 //! | The process uses more than | and connections take | Then |
 //! |---|---|---|
-//! | 3/4 of its memory | their [share](super::reloading::Limits::connection_bytes) | A new one must replace another |
+//! | 3/4 of its memory | their share | A new one must replace another |
 //! | 7/8 of its memory | twice their share | The loop closes enough of them to free one share |
 //!
+//! The *share* is [`connection_bytes`](super::reloading::Limits::connection_bytes).
 //! The memory of connections includes the queues of their sockets, if the cgroup is charged for
 //! them.
 //!
@@ -100,8 +101,8 @@ fn has_queue(client: &Client) -> bool {
     client.readable || !client.connection.output().is_empty()
 }
 
-/// The number of connections with a queue, and their part of the queues of all sockets. The rest may
-/// belong to other regions, to peers, or to a few stalled clients.
+/// The number of connections with a queue, and their part of the queues of all sockets. The rest
+/// may belong to other regions, to peers, or to a few stalled clients.
 fn queues(cx: &Context, clients: &Clients) -> (usize, usize) {
     match cx.memory_gauge.socket_bytes() as usize {
         0 => (0, 0),
