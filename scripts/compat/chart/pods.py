@@ -38,7 +38,10 @@ class Pods:
         directory = self.launcher.logs / "secrets" / name
         directory.mkdir(parents=True, exist_ok=True)
         for key, value in self.objects[f"Secret/{name}"]["data"].items():
-            (directory / key).write_bytes(base64.b64decode(value))
+            # Another member may be reading the file.
+            new = directory / f".{key}"
+            new.write_bytes(base64.b64decode(value))
+            new.replace(directory / key)
         return directory
 
     def command_line(self, number: int, name: str, pod: Json, container: Json, command: list[str]) -> list[str]:
