@@ -26,7 +26,7 @@ use apply::txn_facts::Before;
 use apply::{
     Applied, Applier, ReplayLack, ReplayStatus, has_too_many_range_deletes, trace_machine,
 };
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::lease::Renewals;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::timeline::TimelineView;
@@ -45,7 +45,7 @@ use bytes::Bytes;
 use dating::Dating;
 use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;
-use disk::space::{LARGE_WRITE_BYTES, Space};
+use disk::space::{LARGE_WRITE_BYTES, Space, is_put};
 use jobs::{JobOwner, OwnedJobs};
 use lifecycle::{Lifecycle, NodeState};
 use machine::{Machine, MachineOutcome};
@@ -866,10 +866,11 @@ impl Replica {
             || self.apply.stuck().is_some();
         let is_behind = is_stopped
             && self.core.log.stats().memory_bytes > self.core.config.request_memory.unapplied_bytes;
-        let mut puts = |entry: &Entry| match self.apply.decoded_txns_mut().look_ahead(entry) {
-            Some(txn) => txn.has_puts(),
-            None => BatchRef::parse(&entry.payload)
-                .is_ok_and(|batch| batch.internal().is_none() && !batch.needs_no_space()),
+        let mut puts = |entry: &Entry| {
+            let decoded = self.apply.decoded_txns_mut();
+            let txn = decoded.look_ahead(entry);
+            let batch = decoded.parse(entry.index, &entry.payload);
+            batch.is_ok_and(|batch| is_put(&batch, txn.as_deref().map(|txn| &**txn)))
         };
         if is_behind || self.space.log_must_not_grow() && entries.iter().any(&mut puts) {
             return true;

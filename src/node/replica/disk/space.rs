@@ -59,7 +59,9 @@ use crate::replica::jobs::JobOwner;
 use crate::replica::log_store::Log;
 use crate::replica::raft::unapplied_entries;
 use crate::{Action, FatalError};
+use beachdb_base::batch::BatchRef;
 use beachdb_base::recorder::TraceEvent;
+use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::{Completion, Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::message::Append;
@@ -77,6 +79,11 @@ const LEAST_NEEDED_BYTES: u64 = 32 << 20;
 const LOG_RETRY_NS: u64 = 100_000_000;
 /// After space has been low for this long, the node gives up all space that it can do without.
 const LOW_FOR_LONG_NS: u64 = 5_000_000_000;
+
+/// Whether a follower without room drops this write. The leader must judge it in the same way.
+pub(crate) fn is_put(batch: &BatchRef<'_>, txn: Option<&Txn>) -> bool {
+    txn.map_or_else(|| batch.internal().is_none() && !batch.needs_no_space(), Txn::has_puts)
+}
 
 /// The free space of the disk, and the state of the data directory.
 #[derive(Debug)]
@@ -267,9 +274,8 @@ impl Space {
         self.reserve.usual_bytes().min(self.needed_bytes) / 8
     }
 
-    /// The bytes of further puts that this follower would not drop. It
-    /// leaves a margin before [`Space::log_must_not_grow`], because deletes must not get stuck
-    /// behind a put.
+    /// The bytes of further puts that this follower would not drop. It leaves a margin before
+    /// [`Space::log_must_not_grow`], because deletes must not get stuck behind a put.
     pub fn room_for_puts(&self, core: &Core) -> u64 {
         let Some(free) = self.free_now(core) else { return u64::MAX };
         if self.log_full || core.machine.read_only_reason().is_some() {

@@ -3,7 +3,7 @@
 
 use super::proposals::Load;
 use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
-use crate::replica::disk::space::LARGE_WRITE_BYTES;
+use crate::replica::disk::space::{LARGE_WRITE_BYTES, is_put};
 use crate::replica::rows::users::features_of;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
@@ -188,10 +188,8 @@ pub(super) fn check_room_of_majority(
     ahead: usize,
 ) -> Result<(), Refusal> {
     let bytes = batch.as_bytes().len();
-    let has_puts =
-        || txn.map_or_else(|| batch.internal().is_none() && !batch.needs_no_space(), Txn::has_puts);
     let shortage = cx.rooms.shortage(cx.now, &cx.replica, ahead, bytes);
-    let Some(shortage) = shortage.filter(|_| has_puts()) else { return Ok(()) };
+    let Some(shortage) = shortage.filter(|_| is_put(batch, txn)) else { return Ok(()) };
 
     Err(match shortage {
         Shortage::Passing(node) => {
