@@ -1,7 +1,7 @@
 //! How much memory there is for this process: that of the machine, or less in a container.
 
 use super::{Disk, OpenMode};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The most that is read from a file. The files in question have only a few lines.
 const MAX_FILE_BYTES: usize = 64 << 10;
@@ -13,8 +13,24 @@ const MAX_FILE_BYTES: usize = 64 << 10;
 #[must_use]
 pub fn memory_limit(disk: &dyn Disk) -> Option<u64> {
     let groups = read(disk, Path::new("/proc/self/cgroup")).unwrap_or_default();
-    let limits = groups.lines().flat_map(|line| limits_of_group(disk, line));
+    let limits = groups.lines().flat_map(limit_files).filter_map(|file| read_limit(disk, &file));
     machine_bytes(disk).into_iter().chain(limits).min()
+}
+
+/// The directory of the cgroup that is charged for the sockets of this process, if a memory limit
+/// applies. Version 1 does not charge sockets, and a group without a limit may hold many programs.
+pub(crate) fn charged_group(disk: &dyn Disk) -> Option<PathBuf> {
+    let groups = read(disk, Path::new("/proc/self/cgroup"))?;
+    let files = limit_files(groups.lines().find(|line| line.starts_with("0::"))?);
+    files.iter().find_map(|file| read_limit(disk, file))?;
+    let mut dirs = files.iter().filter_map(|file| file.parent());
+    dirs.find(|dir| socket_bytes(disk, dir).is_some()).map(Path::to_owned)
+}
+
+/// The memory in the queues of a cgroup's sockets.
+pub(crate) fn socket_bytes(disk: &dyn Disk, group: &Path) -> Option<u64> {
+    let text = read(disk, &group.join("memory.stat"))?;
+    text.lines().find_map(|line| line.strip_prefix("sock "))?.parse().ok()
 }
 
 fn machine_bytes(disk: &dyn Disk) -> Option<u64> {
@@ -24,9 +40,9 @@ fn machine_bytes(disk: &dyn Disk) -> Option<u64> {
     Some(kib << 10)
 }
 
-/// The limits of a cgroup and of those above it. `line` is one of `/proc/self/cgroup`:
-/// `4:memory:/docker/7f` in version 1, `0::/pod/7f` in version 2.
-fn limits_of_group(disk: &dyn Disk, line: &str) -> Vec<u64> {
+/// The files with the limits of a cgroup and of those above it. `line` is one of
+/// `/proc/self/cgroup`: `4:memory:/docker/7f` in version 1, `0::/pod/7f` in version 2.
+fn limit_files(line: &str) -> Vec<PathBuf> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { return Vec::new() };
     let (root, files) = if controllers.is_empty() {
@@ -39,9 +55,12 @@ fn limits_of_group(disk: &dyn Disk, line: &str) -> Vec<u64> {
     // A container may see its own group at the root, and the path that it has outside.
     let group = Path::new(root).join(path.trim_start_matches('/'));
     let above = group.ancestors().take_while(|group| group.starts_with(root));
-    // Without a limit, version 2 reports `max`, and version 1 a huge number.
-    let files = above.flat_map(|group| files.iter().map(move |file| group.join(file)));
-    files.filter_map(|file| read(disk, &file)?.trim().parse().ok()).collect()
+    above.flat_map(|group| files.iter().map(move |file| group.join(file))).collect()
+}
+
+/// Without a limit, version 2 reports `max`, and version 1 a huge number.
+fn read_limit(disk: &dyn Disk, file: &Path) -> Option<u64> {
+    read(disk, file)?.trim().parse().ok()
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Option<String> {
@@ -79,6 +98,30 @@ mod tests {
         assert_eq!(memory_limit(&disk), Some(1024 * MIB));
         disk.write_file(limit, b"134217728\n");
         assert_eq!(memory_limit(&disk), Some(128 * MIB));
+    }
+
+    #[test]
+    fn sockets_count_only_in_a_limited_group_of_version_2() {
+        let disk = sim::env(1).1.disk;
+        let write = |name: &str, text: &str| {
+            disk.write_file(format!("/sys/fs/cgroup/{name}"), text.as_bytes());
+        };
+        let bytes = |groups: &str| {
+            disk.write_file("/proc/self/cgroup", groups.as_bytes());
+            socket_bytes(&disk, &charged_group(&disk)?)
+        };
+        write("memory.stat", "anon 1\nsock 2\n");
+        write("pod/memory.stat", "anon 3\nsock 4\nsock_throttled 5\n");
+        write("pod/memory.max", "max\n");
+        assert_eq!(["0::/pod\n", "0::/\n"].map(bytes), [None; 2]);
+
+        write("pod/memory.high", "134217728\n");
+        assert_eq!(bytes("0::/pod\n"), Some(4));
+
+        write("pod/memory.high", "max\n");
+        write("memory.max", "134217728\n");
+        let groups = ["0::/pod\n", "0::/outside\n", "4:memory:/pod\n"];
+        assert_eq!(groups.map(bytes), [Some(4), Some(2), None]);
     }
 
     #[cfg(target_os = "linux")]

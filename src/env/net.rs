@@ -53,6 +53,10 @@ pub trait Listener: Debug {
     fn accept(&self) -> io::Result<(Box<dyn Stream>, Option<SocketAddr>)>;
     /// The address with the port that the system has picked. A Unix socket has none.
     fn address(&self) -> io::Result<Option<SocketAddr>>;
+    /// New connections begin with queues of this size, if the system has such queues.
+    fn begin_with_queue(&self, _bytes: u32) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// One end of a connection. It sends small writes without delay.
@@ -75,6 +79,19 @@ pub trait Stream: Debug {
     fn peer(&self) -> io::Result<Option<SocketAddr>>;
     /// Limits the socket's unsent bytes to about this number.
     fn limit_unsent(&self, bytes: u32) -> io::Result<()>;
+    /// Limits the memory of its receive queue. A lower limit than before can stall the sender.
+    fn limit_received(&self, _bytes: u32) -> io::Result<()> {
+        Ok(())
+    }
+    /// The memory that the kernel holds for its two queues, or 0 if that is unknown.
+    fn queued_bytes(&self) -> usize {
+        0
+    }
+    /// Makes the socket reset the connection when it is dropped. Otherwise, the kernel may keep
+    /// its unsent bytes for minutes.
+    fn reset_on_drop(&self) -> io::Result<()> {
+        Ok(())
+    }
     /// Makes the socket fail if the other host stops answering while the connection is idle.
     fn keep_alive(&self, keepalive: Keepalive) -> io::Result<()>;
     /// The counters of TCP, if the system has them.

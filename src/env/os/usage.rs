@@ -1,9 +1,10 @@
 //! The resource usage of this process, for metrics and limits.
 
-use super::platform;
+use super::{OsDisk, platform};
+use crate::memory::{charged_group, socket_bytes};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::time::ClockId;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -44,40 +45,16 @@ pub struct UsedMemory {
     /// The resident pages that belong to no file.
     pub heap_bytes: u64,
     /// The queues of the sockets, if they count against the limit of its cgroup.
-    pub socket_bytes: u64,
+    pub socket_bytes: Option<u64>,
 }
 
 /// Asks the system; takes tens of microseconds.
 #[must_use]
 pub fn used_memory() -> Option<UsedMemory> {
+    static GROUP: LazyLock<Option<PathBuf>> = LazyLock::new(|| charged_group(&OsDisk::new()));
     let [_, resident, files] = platform::memory_bytes()?;
-    let socket_bytes = socket_bytes().unwrap_or(0);
+    let socket_bytes = GROUP.as_ref().and_then(|group| socket_bytes(&OsDisk::new(), group));
     Some(UsedMemory { heap_bytes: resident.saturating_sub(files), socket_bytes })
-}
-
-fn socket_bytes() -> Option<u64> {
-    static GROUP: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-        let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-        limited_group(Path::new("/sys/fs/cgroup"), &groups)
-    });
-    socket_bytes_of(GROUP.as_ref()?)
-}
-
-/// The directory of the process's cgroup, if it has version 2 and is below a memory limit. Version
-/// 1 does not charge sockets, and a group without a limit may hold many other programs.
-fn limited_group(root: &Path, groups: &str) -> Option<PathBuf> {
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    // A container may see its own group at the root, and the path that it has outside.
-    let dir = [group, ""].map(|dir| root.join(dir)).into_iter().find(|dir| dir.exists())?;
-    let is_limit = |file: PathBuf| std::fs::read_to_string(file).is_ok_and(|it| it.trim() != "max");
-    let above = dir.ancestors().take_while(|dir| dir.starts_with(root));
-    let mut files = above.flat_map(|dir| ["memory.max", "memory.high"].map(|name| dir.join(name)));
-    files.any(is_limit).then(|| dir.clone())
-}
-
-fn socket_bytes_of(group: &Path) -> Option<u64> {
-    let text = std::fs::read_to_string(group.join("memory.stat")).ok()?;
-    text.lines().find_map(|line| line.strip_prefix("sock "))?.parse().ok()
 }
 
 /// The time since 1970. For display and for the expiry of logins, never for state.
@@ -104,26 +81,6 @@ fn max_open_files() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sockets_count_only_in_a_limited_group_of_version_2() {
-        let root = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| std::fs::write(root.path().join(name), text).unwrap();
-        let bytes = |groups| socket_bytes_of(&limited_group(root.path(), groups)?);
-        std::fs::create_dir(root.path().join("pod")).unwrap();
-        write("memory.stat", "anon 1\nsock 2\n");
-        write("pod/memory.stat", "anon 3\nsock 4\nsock_throttled 5\n");
-        write("pod/memory.max", "max\n");
-        assert_eq!(["0::/pod\n", "0::/\n"].map(bytes), [None; 2]);
-
-        write("pod/memory.high", "134217728\n");
-        assert_eq!(bytes("0::/pod\n"), Some(4));
-
-        write("pod/memory.high", "max\n");
-        write("memory.max", "134217728\n");
-        let groups = ["0::/pod\n", "0::/outside\n", "4:memory:/pod\n"];
-        assert_eq!(groups.map(bytes), [Some(4), Some(2), None]);
-    }
 
     #[test]
     fn this_process_uses_something() {

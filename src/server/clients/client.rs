@@ -13,6 +13,8 @@ use std::net::SocketAddr;
 pub const SMALL_READ_BYTES: usize = 4 << 10;
 /// The kernel's memory for a socket, without its queues.
 pub const SOCKET_BYTES: usize = 4 << 10;
+/// The smallest limit on each queue of a socket.
+pub const LEAST_QUEUE_BYTES: usize = 8 << 10;
 /// The usual memory of a connection, and what TLS and HTTP/2 add to it under load.
 const CONNECTION_BYTES: usize = SOCKET_BYTES + (2 << 10);
 const TLS_BYTES: usize = 22 << 10;
@@ -133,6 +135,8 @@ pub struct Client {
     pub refused: bool,
     /// When the sending side was closed. From then on, input is read and dropped.
     pub lingering: Option<Nanos>,
+    /// The limit on each queue of its socket. `None` if the kernel chooses their sizes.
+    pub queue_limit: Option<usize>,
     /// The connection's input memory, as counted in the loop's total.
     pub counted_input: usize,
     /// The connection's output memory, as counted in the loop's total.
@@ -157,6 +161,7 @@ impl Client {
             skipped_read: false,
             refused: false,
             lingering: None,
+            queue_limit: None,
             counted_input: 0,
             counted_output: 0,
             counted_buffers: 0,
@@ -170,7 +175,17 @@ impl Client {
         }
         let tls = if self.socket.is_tls() { TLS_BYTES } else { 0 };
         let http2 = if self.connection.is_http2() { HTTP2_BYTES } else { 0 };
-        CONNECTION_BYTES + tls + http2
+        CONNECTION_BYTES + tls + http2 + self.queue_limit.map_or(0, |_| LEAST_QUEUE_BYTES)
+    }
+
+    /// The kernel's memory for the queues of its socket. It takes a system call.
+    pub fn queued_bytes(&self) -> usize {
+        self.socket.socket().queued_bytes()
+    }
+
+    /// Whether its socket has more than the smallest queues.
+    pub fn is_wide(&self) -> bool {
+        self.queue_limit > Some(LEAST_QUEUE_BYTES)
     }
 
     /// One read. `None`: nothing there now.

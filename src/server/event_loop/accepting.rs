@@ -14,9 +14,10 @@
 //! client whose user has at most 7/8 of the connections.
 
 use super::client_table::Clients;
-use super::connection_limits::{QUEUE_BYTES, lacks_memory};
+use super::connection_limits::lacks_memory;
 use super::context::Context;
 use super::handshakes::Handshakes;
+use super::queue_limits;
 use super::service::Node;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
@@ -34,6 +35,8 @@ use std::cmp::Reverse;
 const ACCEPTS_PER_TURN: usize = 256;
 /// Connections above the limit that may stay open until they have received the error.
 const MAX_REFUSED: usize = 64;
+/// The most that the kernel usually queues for a connection before it is accepted.
+const FIRST_QUEUE_BYTES: usize = 256 << 10;
 /// A connection that is silent for this long may be closed to make room.
 const IDLE: u64 = 10_000_000_000;
 /// The same limit during a handshake, which takes a few round trips.
@@ -139,7 +142,7 @@ impl Acceptor {
                 Some(Ok(Some(accepted))) => {
                     self.is_failing = false;
                     // The kernel now charges the node for the bytes that have already arrived.
-                    cx.memory_gauge.note_growth(QUEUE_BYTES);
+                    cx.memory_gauge.note_growth(FIRST_QUEUE_BYTES);
                     let address = accepted.from.ip();
                     let full = reached_limit(cx, clients).filter(|full| {
                         !handshakes.make_room_for(cx, clients, address, full.limit)
@@ -225,6 +228,7 @@ impl Acceptor {
             clients.remove(key);
             return;
         }
+        queue_limits::begin(cx, clients, key);
         if let Some(full) = full {
             refuse_new(cx, clients, key, full);
         }
@@ -273,7 +277,7 @@ impl Acceptor {
     }
 }
 
-fn reached_limit(cx: &mut Context, clients: &Clients) -> Option<Full> {
+fn reached_limit(cx: &mut Context, clients: &mut Clients) -> Option<Full> {
     let (count, most) = (clients.len() - clients.refused(), cx.limits.max_connections);
     if count >= most && !beachdb_base::planted!(ConnectionsAreUnbounded) {
         return Some(Full { limit: Limit::Connections, most });

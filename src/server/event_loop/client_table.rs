@@ -1,6 +1,7 @@
 //! [`Clients`]: the client connections of a loop, their queues, and the memory that they hold.
 
 use super::context::Context;
+use super::queue_limits;
 use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
@@ -36,6 +37,10 @@ pub(super) struct Clients {
     pub dirty: Vec<ClientKey>,
     /// The number of connections that have [`Client::refused`] set.
     refused: usize,
+    /// The number of connections for which [`Client::is_wide`] holds.
+    wide_count: usize,
+    /// The sum of [`Client::queued_bytes`], and the turn in which it was counted.
+    queued: Option<(Nanos, usize)>,
     /// The sum of [`Client::counted_input`].
     input_bytes: usize,
     /// The sum of [`Client::counted_buffers`].
@@ -107,6 +112,25 @@ impl Clients {
         self.buffer_bytes
     }
 
+    pub const fn wide_count(&self) -> usize {
+        self.wide_count
+    }
+
+    /// The kernel's memory for the queues of all sockets. They are asked only once in a turn.
+    pub fn queued_bytes(&mut self, now: Nanos) -> usize {
+        self.queued.take_if(|(at, _)| *at != now);
+        let count = || (now, self.slots.values().map(Client::queued_bytes).sum());
+        self.queued.get_or_insert_with(count).1
+    }
+
+    pub fn set_queue_limit(&mut self, key: ClientKey, bytes: usize) {
+        let client = &mut self.slots[key];
+        self.wide_count -= usize::from(client.is_wide());
+        client.queue_limit = Some(bytes);
+        self.wide_count += usize::from(client.is_wide());
+        self.recount(key);
+    }
+
     /// The memory of all unsent replies.
     pub fn output_bytes(&self) -> usize {
         self.output_bytes.saturating_sub(self.shared_values.repeated_bytes())
@@ -135,6 +159,7 @@ impl Clients {
         self.output_bytes -= client.counted_output;
         self.buffer_bytes -= client.counted_buffers;
         self.refused -= usize::from(client.refused);
+        self.wide_count -= usize::from(client.is_wide());
         Some(client)
     }
 
@@ -223,11 +248,11 @@ impl Clients {
     /// Closes the sending side of a finished connection. The socket is closed after the client has
     /// closed its side.
     fn finish(&mut self, cx: &mut Context, key: ClientKey) {
-        let client = &mut self[key];
-        match client.socket.shutdown() {
+        match self[key].socket.shutdown() {
             // The next writable edge calls this again.
             Ok(false) => return,
-            Ok(true) if !client.connection.input_ended() => {}
+            Ok(true) if !self[key].connection.input_ended() => {}
+            Ok(true) if queue_limits::is_burden(cx, self, key) => {}
             Ok(true) => return self.close(cx, key, CloseReason::Finished),
             Err(e) => {
                 log_failed("closing", key, &e);
@@ -235,8 +260,8 @@ impl Clients {
             }
         }
 
-        client.lingering = Some(cx.now);
-        if client.readable {
+        self[key].lingering = Some(cx.now);
+        if self[key].readable {
             self.mark_ready(cx.now, key);
         }
         cx.sweep_by(cx.now.plus(LINGER));
@@ -244,6 +269,9 @@ impl Clients {
 
     /// Closes a connection at once, and reports that to the node.
     pub fn close(&mut self, cx: &mut Context, key: ClientKey, reason: CloseReason) {
+        if self.slots.contains_key(key) {
+            queue_limits::discard_burden(cx, self, key);
+        }
         let Some(client) = self.remove(key) else { return };
         cx.counters.closed[reason as usize] += 1;
         cx.records.closed(key.number());

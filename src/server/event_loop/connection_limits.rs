@@ -9,13 +9,14 @@
 //! | 7/8 of its memory | twice their share | The loop closes enough of them to free one share |
 //!
 //! The *share* is [`connection_bytes`](super::reloading::Limits::connection_bytes).
-//! The memory of connections includes the queues of their sockets, if the cgroup is charged for
-//! them.
+//! The memory of connections includes the [queues](queue_limits) of their sockets, if the cgroup is
+//! charged for them.
 //!
 //! Invariant: whatever else fills the memory, connections keep their share.
 
 use super::client_table::Clients;
 use super::context::Context;
+use super::queue_limits;
 use crate::clients::client::{Client, ClientKey, SOCKET_BYTES};
 use crate::clients::connection::Connection;
 use crate::observation::counters::CloseReason;
@@ -29,9 +30,6 @@ const OUTPUT_PER_HTTP2: usize = 20 << 10;
 /// A connection without a login counts as this many. It cannot count as more than all others,
 /// because every new connection begins without a login.
 const NO_LOGIN_WEIGHT: u64 = 8;
-/// What the kernel usually queues for a socket that the loop has not read yet. No connection is
-/// blamed for more.
-pub(super) const QUEUE_BYTES: usize = 256 << 10;
 
 /// Closes the connections for which there is no memory.
 #[derive(Default)]
@@ -81,36 +79,22 @@ impl ConnectionLimits {
 }
 
 /// Whether the process lacks memory for another connection.
-pub(super) fn lacks_memory(cx: &mut Context, clients: &Clients) -> bool {
+pub(super) fn lacks_memory(cx: &mut Context, clients: &mut Clients) -> bool {
     exceeds(cx, clients, 6, 1)
 }
 
 /// Whether the process uses more than `eighths` of its memory, and connections take `shares`.
-fn exceeds(cx: &mut Context, clients: &Clients, eighths: u64, shares: usize) -> bool {
+fn exceeds(cx: &mut Context, clients: &mut Clients, eighths: u64, shares: usize) -> bool {
     let least = cx.limits.connection_bytes.saturating_mul(shares);
-    let kernel_bytes = (clients.len() * SOCKET_BYTES) as u64;
-    let limit = (cx.limits.process_bytes / 8 * eighths).saturating_sub(kernel_bytes);
+    let lacking_bytes = least.saturating_sub(clients.buffer_bytes());
+    let kernel_bytes = clients.len() * (SOCKET_BYTES + queue_limits::reserved_bytes(cx));
+    let limit = (cx.limits.process_bytes / 8 * eighths).saturating_sub(kernel_bytes as u64);
 
-    // The first condition only saves measurements.
-    clients.buffer_bytes() + clients.len() * QUEUE_BYTES >= least
+    // The gauge also counts the sockets of peers and of other regions, but it is cheaper to ask.
+    (lacking_bytes == 0 || cx.memory_gauge.counts_sockets())
         && cx.memory_gauge.exceeds(cx.now, limit)
-        && clients.buffer_bytes() + queues(cx, clients).1 >= least
-}
-
-fn has_queue(client: &Client) -> bool {
-    client.readable || !client.connection.output().is_empty()
-}
-
-/// The number of connections with a queue, and their part of the queues of all sockets. The rest
-/// may belong to other regions, to peers, or to a few stalled clients.
-fn queues(cx: &Context, clients: &Clients) -> (usize, usize) {
-    match cx.memory_gauge.socket_bytes() as usize {
-        0 => (0, 0),
-        all_bytes => {
-            let count = clients.values().filter(|client| has_queue(client)).count();
-            (count, all_bytes.min(count * QUEUE_BYTES))
-        }
-    }
+        && cx.memory_gauge.socket_bytes() >= lacking_bytes
+        && (lacking_bytes == 0 || clients.queued_bytes(cx.now) >= lacking_bytes)
 }
 
 /// Closes some connections before the kernel would kill the process. They were accepted while there
@@ -121,19 +105,19 @@ fn limit_memory(cx: &mut Context, clients: &mut Clients) {
     }
 
     // If the queues take a whole share, their connections are closed before the idle ones.
-    let (count, queued_bytes) = queues(cx, clients);
-    let queue_bytes = queued_bytes / count.max(1);
-    let mut ranked = rank(cx.now, clients, clients.len(), |_| true);
-    if queued_bytes >= cx.limits.connection_bytes {
-        ranked.sort_by_key(|key| has_queue(&clients[*key]));
+    let counts_sockets = cx.memory_gauge.counts_sockets();
+    let with_queue = |key| (key, if counts_sockets { clients[key].queued_bytes() } else { 0 });
+    let ranked = rank(cx.now, clients, clients.len(), |_| true);
+    let mut ranked = Vec::from_iter(ranked.into_iter().map(with_queue));
+    if ranked.iter().map(|(_, bytes)| bytes).sum::<usize>() >= cx.limits.connection_bytes {
+        ranked.sort_by_key(|(_, bytes)| *bytes > 0);
     }
 
     let mut freed_bytes = 0;
     while freed_bytes < cx.limits.connection_bytes
-        && let Some(key) = ranked.pop()
+        && let Some((key, queued_bytes)) = ranked.pop()
     {
-        freed_bytes += clients[key].buffer_bytes();
-        freed_bytes += if has_queue(&clients[key]) { queue_bytes } else { 0 };
+        freed_bytes += clients[key].buffer_bytes() + queued_bytes;
         let address = clients[key].caller.address;
         if cx.hit(Limit::ConnectionMemory, address) {
             log::warn!(

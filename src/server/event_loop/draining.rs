@@ -26,6 +26,7 @@
 
 use super::client_table::{Clients, LINGER};
 use super::context::Context;
+use super::queue_limits;
 use crate::ServerError;
 use crate::clients::client::ClientKey;
 use crate::observation::counters::CloseReason;
@@ -171,13 +172,14 @@ impl Stopping {
         key: ClientKey,
         scratch: &mut [u8],
     ) {
-        let client = &mut clients[key];
-        match client.read(scratch) {
+        match clients[key].read(scratch) {
+            // Closing would discard the last replies, so the client gets the rest of `LINGER`.
+            Ok(Some(0)) if queue_limits::is_burden(cx, clients, key) => return,
             Ok(Some(0)) | Err(_) => return clients.close(cx, key, CloseReason::Finished),
             Ok(Some(_)) => self.last_input = cx.now,
             Ok(None) => {}
         }
-        if client.readable {
+        if clients[key].readable {
             clients.mark_ready(cx.now, key);
         }
     }

@@ -21,6 +21,7 @@ const TRIM_PAUSES: u64 = 100;
 pub(super) struct MemoryGauge {
     heap: Option<Rc<dyn Heap>>,
     clock: Arc<dyn Clock>,
+    counts_sockets: bool,
     /// The last measurement. It is zero if the system reports nothing.
     used: UsedMemory,
     measured_at: Nanos,
@@ -31,9 +32,11 @@ pub(super) struct MemoryGauge {
 
 impl MemoryGauge {
     pub fn new(heap: Option<Rc<dyn Heap>>, clock: Arc<dyn Clock>) -> Self {
+        let used = heap.as_ref().and_then(|heap| heap.used_memory());
         Self {
             heap,
             clock,
+            counts_sockets: used.is_some_and(|used| used.socket_bytes.is_some()),
             used: UsedMemory::default(),
             measured_at: Nanos::ZERO,
             added_bytes: u64::MAX,
@@ -58,9 +61,14 @@ impl MemoryGauge {
         self.used_bytes() > limit
     }
 
+    /// Whether the queues of sockets count as memory of the process.
+    pub const fn counts_sockets(&self) -> bool {
+        self.counts_sockets
+    }
+
     /// The last measured part that belongs to the queues of sockets.
-    pub const fn socket_bytes(&self) -> u64 {
-        self.used.socket_bytes
+    pub fn socket_bytes(&self) -> usize {
+        self.used.socket_bytes.unwrap_or(0) as usize
     }
 
     /// Returns freed memory to the system, and measures again.
@@ -73,8 +81,8 @@ impl MemoryGauge {
     }
 
     /// The queues count twice, because they also grow while the loop does not run.
-    const fn used_bytes(&self) -> u64 {
-        self.used.heap_bytes + 2 * self.used.socket_bytes
+    fn used_bytes(&self) -> u64 {
+        self.used.heap_bytes + 2 * self.socket_bytes() as u64
     }
 
     fn measure(&mut self, now: Nanos) {

@@ -51,6 +51,7 @@ mod membership;
 mod memory_gauge;
 mod neighbors;
 mod ports;
+mod queue_limits;
 mod readiness;
 mod recording;
 mod reloading;
@@ -189,6 +190,8 @@ impl EventLoop {
         dumper: Dumper,
         region: Option<RegionHandle>,
     ) -> Self {
+        queue_limits::prepare(&cx, &listener);
+        queue_limits::prepare(&cx, &http);
         let listen = listener.addresses().next();
         let http_address = http.addresses().next();
         let http = if http.is_empty() { None } else { Some(HttpPort::new(http, HTTP)) };
@@ -744,6 +747,7 @@ impl EventLoop {
         let http_needs_sweep = self.website.sweep(self.cx.now);
         reply_limits::close_stalled(&mut self.cx, &mut self.clients);
         for key in self.clients.keys() {
+            queue_limits::grow(&self.cx, &mut self.clients, key);
             sweep::check_timeouts(&mut self.cx, &mut self.clients, key);
         }
 

@@ -2,6 +2,7 @@
 
 use super::client_table::log_failed;
 use super::front::Front;
+use super::queue_limits::{self, FULL_PACKET_BYTES};
 use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET, reply_limits};
 use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
 use crate::clients::login_delays::WaitingLogin;
@@ -197,6 +198,7 @@ impl EventLoop {
             }
             Input::Socket | Input::Nothing => (0, Ok(None)),
         };
+        let has_full_packet = matches!(read, Ok(Some(FULL_PACKET_BYTES..)));
         match read {
             Ok(Some(0)) => client.connection.feed_end(now, &mut front),
             Ok(Some(n)) => {
@@ -243,6 +245,9 @@ impl EventLoop {
         self.clients.recount(key);
         if failed {
             return self.clients.close(&mut self.cx, key, CloseReason::Failed);
+        }
+        if has_full_packet {
+            queue_limits::widen(&self.cx, &mut self.clients, key);
         }
         if has_output {
             self.clients.mark_dirty(key);

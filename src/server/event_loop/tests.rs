@@ -39,6 +39,8 @@ use std::thread::{self, JoinHandle};
 
 mod connection_memory;
 mod documents;
+#[cfg(target_os = "linux")]
+mod socket_queues;
 mod tls;
 
 /// Longer than a turn may last.

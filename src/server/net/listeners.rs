@@ -84,6 +84,12 @@ impl Listeners {
         self.sockets.iter().filter_map(|(_, endpoint)| endpoint.tcp())
     }
 
+    /// Sets the first queues of new connections. Returns the last error.
+    pub fn begin_with_queue(&self, bytes: u32) -> io::Result<()> {
+        let results = self.sockets.iter().map(|(socket, _)| socket.begin_with_queue(bytes));
+        results.filter(Result::is_err).last().unwrap_or(Ok(()))
+    }
+
     /// A socket has an event. This does not end a pause.
     pub fn on_event(&mut self) {
         self.due.get_or_insert(Nanos::ZERO);

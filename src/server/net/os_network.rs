@@ -182,6 +182,10 @@ impl Listener for OsListener {
     fn address(&self) -> io::Result<Option<SocketAddr>> {
         Ok(self.socket.local_addr()?.as_socket())
     }
+
+    fn begin_with_queue(&self, bytes: u32) -> io::Result<()> {
+        platform::begin_with_queue(self.socket.as_fd(), bytes)
+    }
 }
 
 #[derive(Debug)]
@@ -238,6 +242,18 @@ impl Stream for OsStream {
 
     fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         platform::limit_unsent(self.socket.as_fd(), bytes)
+    }
+
+    fn limit_received(&self, bytes: u32) -> io::Result<()> {
+        platform::limit_received(self.socket.as_fd(), bytes)
+    }
+
+    fn queued_bytes(&self) -> usize {
+        platform::queued_bytes(self.socket.as_fd()).unwrap_or(0)
+    }
+
+    fn reset_on_drop(&self) -> io::Result<()> {
+        SockRef::from(&self.socket).set_linger(Some(Duration::ZERO))
     }
 
     fn keep_alive(&self, Keepalive { interval, timeout }: Keepalive) -> io::Result<()> {

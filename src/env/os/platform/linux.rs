@@ -2,6 +2,7 @@
 
 use crate::net::TcpCounters;
 use nix::unistd::{SysconfVar, sysconf};
+use std::ffi::c_int;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::PathBuf;
@@ -15,24 +16,13 @@ const DATA_SEGS_OUT: usize = 39;
 const BYTES_SENT: usize = if cfg!(target_endian = "little") { 50 } else { 51 };
 const DSACK_DUPS: usize = 54;
 
+/// The words of `SO_MEMINFO`.
+const RMEM_ALLOC: usize = 0;
+const WMEM_QUEUED: usize = 5;
+
 /// Reads the kernel's counters of a TCP connection. The fields that an older kernel lacks stay 0.
 pub fn tcp_counters(socket: BorrowedFd<'_>) -> Option<TcpCounters> {
-    let mut info = [0_u32; DSACK_DUPS + 1];
-    let mut len = size_of_val(&info) as libc::socklen_t;
-    // SAFETY: the kernel writes at most `len` bytes to `info`, for which any bytes are valid.
-    let result = unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            info.as_mut_ptr().cast(),
-            &raw mut len,
-        )
-    };
-    if result != 0 {
-        return None;
-    }
-
+    let info: [u32; DSACK_DUPS + 1] = get_option(socket, libc::IPPROTO_TCP, libc::TCP_INFO)?;
     Some(TcpCounters {
         round_trip_us: info[RTT_US],
         bytes_sent: info[BYTES_SENT],
@@ -44,15 +34,50 @@ pub fn tcp_counters(socket: BorrowedFd<'_>) -> Option<TcpCounters> {
 
 /// Limits the unsent bytes that the kernel accepts for a TCP connection.
 pub fn limit_unsent(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, bytes)
+}
+
+/// Limits the memory of a TCP connection's receive queue. The sysctl `net.core.rmem_max` may lower
+/// the limit.
+pub fn limit_received(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
+    // The kernel doubles this value. Older kernels do not adjust the largest window to it.
+    set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes / 2)?;
+    set_option(socket, libc::IPPROTO_TCP, libc::TCP_WINDOW_CLAMP, bytes)
+}
+
+/// Sets the first receive queue of a listening socket's connections, and limits their unsent bytes.
+pub fn begin_with_queue(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
+    limit_unsent(socket, bytes)?;
+    set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes / 2)?;
+    // If the size stays locked, as before Linux 5.14, a window can never exceed 64 KiB.
+    set_option(socket, libc::SOL_SOCKET, libc::SO_BUF_LOCK, 0)
+}
+
+/// The memory of a TCP connection's two queues.
+pub fn queued_bytes(socket: BorrowedFd<'_>) -> Option<usize> {
+    let info: [u32; WMEM_QUEUED + 1] = get_option(socket, libc::SOL_SOCKET, libc::SO_MEMINFO)?;
+    Some(info[RMEM_ALLOC] as usize + info[WMEM_QUEUED] as usize)
+}
+
+fn get_option<const WORDS: usize>(
+    socket: BorrowedFd<'_>,
+    level: c_int,
+    name: c_int,
+) -> Option<[u32; WORDS]> {
+    let mut words = [0; WORDS];
+    let mut len = size_of_val(&words) as libc::socklen_t;
+    // SAFETY: the kernel writes at most `len` bytes to `words`, for which any bytes are valid.
+    let result = unsafe {
+        libc::getsockopt(socket.as_raw_fd(), level, name, words.as_mut_ptr().cast(), &raw mut len)
+    };
+    (result == 0).then_some(words)
+}
+
+fn set_option(socket: BorrowedFd<'_>, level: c_int, name: c_int, value: u32) -> io::Result<()> {
+    let len = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the pointer refers to a local variable of the given length.
     let result = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_NOTSENT_LOWAT,
-            (&raw const bytes).cast(),
-            size_of_val(&bytes) as libc::socklen_t,
-        )
+        libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), len)
     };
     if result != 0 {
         return Err(io::Error::last_os_error());

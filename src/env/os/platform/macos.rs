@@ -23,6 +23,21 @@ pub fn limit_unsent(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing. macOS has no cgroups, so no process is killed for the queues of its sockets.
+pub fn limit_received(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing, like [`limit_received`].
+pub fn begin_with_queue(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()> {
+    Ok(())
+}
+
+/// Returns `None`, for the same reason.
+pub fn queued_bytes(_socket: BorrowedFd<'_>) -> Option<usize> {
+    None
+}
+
 /// Checks the result of setting a socket's timeout. macOS refuses all options with `EINVAL` after a
 /// reset. The next read or write cannot block then, and reports the real error.
 pub fn check_timeout(result: io::Result<()>) -> io::Result<()> {

@@ -5,18 +5,18 @@ use crate::daemon::system::Heap;
 use beachdb_env::os::UsedMemory;
 use std::cell::Cell;
 
-const MIB: u64 = 1 << 20;
+pub(super) const MIB: u64 = 1 << 20;
 
-/// The memory of a process that may use 800 MiB.
+/// The memory of a process.
 #[derive(Default)]
-struct Pretended {
+pub(super) struct Pretended {
     used: Cell<UsedMemory>,
     /// The part of the heap that a trim returns.
     free_bytes: Cell<u64>,
 }
 
 impl Pretended {
-    fn set(&self, heap_mib: u64, socket_bytes: u64) {
+    pub fn set(&self, heap_mib: u64, socket_bytes: Option<u64>) {
         self.used.set(UsedMemory { heap_bytes: heap_mib * MIB, socket_bytes });
     }
 }
@@ -33,7 +33,11 @@ impl Heap for Pretended {
 }
 
 /// Runs turns until `done`.
-fn turn_until(it: &mut EventLoop, clock: &sim::SimClock, done: impl Fn(&EventLoop) -> bool) {
+pub(super) fn turn_until(
+    it: &mut EventLoop,
+    clock: &sim::SimClock,
+    done: impl Fn(&EventLoop) -> bool,
+) {
     let is_done = (0..5_000).any(|_| {
         let events = events_of(it);
         it.turn(clock.now(), &events).unwrap();
@@ -43,7 +47,7 @@ fn turn_until(it: &mut EventLoop, clock: &sim::SimClock, done: impl Fn(&EventLoo
 }
 
 /// Connects a client that sends `request`, and waits until the loop has decided about it.
-fn add(loop_: &mut Assembled, clock: &sim::SimClock, request: Request<'_>) -> Client {
+pub(super) fn add(loop_: &mut Assembled, clock: &sim::SimClock, request: Request<'_>) -> Client {
     let handled = |it: &EventLoop| it.cx.counters.requests + it.cx.counters.refused;
     let before = handled(&loop_.it);
     let mut client = Client::connect(loop_.listen).unwrap();
@@ -72,7 +76,7 @@ const REFUSED: Option<(u64, u32)> = Some((0, ErrorCode::TooManyConnections.statu
 fn short_memory_refuses_only_connections_beyond_their_share() {
     let clock = sim::SimClock::new();
     let (mut loop_, heap, _first) = with_share_of_two(&clock);
-    heap.set(601, 0);
+    heap.set(601, None);
     let mut second = add(&mut loop_, &clock, Request::Ping);
     assert_eq!(hear(&mut second), Some((1, 0)));
     assert_eq!(hear(&mut add(&mut loop_, &clock, Request::Ping)), REFUSED);
@@ -97,12 +101,12 @@ fn short_memory_closes_idle_connections_and_then_the_newest() {
     let [_older, _old, mut newest] = [(); 3].map(|()| add(&mut loop_, &clock, GET));
 
     let Assembled { it, small, .. } = &mut loop_;
-    heap.set(699, 0);
+    heap.set(699, None);
     clock.advance(500_000_000);
     turn_until(it, &clock, |_| true);
     assert_eq!(it.clients.len(), 5);
 
-    heap.set(701, 0);
+    heap.set(701, None);
     clock.advance(500_000_000);
     turn_until(it, &clock, |it| it.cx.counters.refused > 0);
     assert_eq!([hear(&mut idle), hear(&mut newest)], [None; 2]);
@@ -111,25 +115,6 @@ fn short_memory_closes_idle_connections_and_then_the_newest() {
     clock.advance(1_000_000_000);
     turn_until(it, &clock, |it| it.clients.len() == 3);
     assert_eq!((it.cx.counters.refused, small.borrow().closed), (2, 2));
-}
-
-/// Guarantee: M16
-#[test]
-fn full_sockets_are_closed_before_idle_ones() {
-    let clock = sim::SimClock::new();
-    let (mut loop_, heap, _first) = with_share_of_two(&clock);
-    let _others = [Request::Ping, GET].map(|request| add(&mut loop_, &clock, request));
-    let Assembled { it, .. } = &mut loop_;
-    let keys = it.clients.keys();
-
-    heap.set(600, 51 * MIB);
-    it.cx.now = clock.now().plus(500_000_000);
-    it.connection_limits.enforce(&mut it.cx, &mut it.clients);
-    assert_eq!(it.clients.keys(), keys, "the queues belong to other sockets");
-
-    it.clients[keys[0]].readable = true;
-    it.connection_limits.enforce(&mut it.cx, &mut it.clients);
-    assert_eq!(it.clients.keys(), keys[1..]);
 }
 
 /// Guarantee: M4

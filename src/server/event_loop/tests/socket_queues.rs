@@ -1,0 +1,174 @@
+//! A process whose cgroup is charged for the queues of its sockets.
+
+use super::connection_memory::{MIB, Pretended, add, turn_until};
+use super::*;
+use crate::clients::client::LEAST_QUEUE_BYTES;
+use std::io::ErrorKind;
+
+/// The share of the connections in these tests. The widest queue has an eighth of it.
+const SHARE_BYTES: usize = 512 << 10;
+/// The kernel exceeds a limit by up to one packet, which is this large on loopback.
+const PACKET_BYTES: usize = 68 << 10;
+
+fn charged(clock: &sim::SimClock, process_mib: u64) -> (Assembled, Rc<Pretended>) {
+    let (mut loop_, heap) = (by_hand(clock), Rc::<Pretended>::default());
+    heap.set(1, Some(0));
+    let EventLoop { cx, acceptor, .. } = &mut loop_.it;
+    cx.memory_gauge = memory_gauge::MemoryGauge::new(Some(heap.clone()), Arc::clone(&cx.clock));
+    cx.limits.max_connections = 100;
+    cx.limits.process_bytes = process_mib * MIB;
+    cx.limits.connection_bytes = SHARE_BYTES;
+
+    let closed = Acceptor::new(cx.now, Listeners::default());
+    let listeners = std::mem::replace(acceptor, closed).into_listeners();
+    queue_limits::prepare(cx, &listeners);
+    *acceptor = Acceptor::new(cx.now, listeners);
+    (loop_, heap)
+}
+
+/// Connects a client, and returns it with its key.
+fn connect(loop_: &mut Assembled, clock: &sim::SimClock) -> (Client, ClientKey) {
+    let known = loop_.it.clients.keys();
+    let mut client = add(loop_, clock, Request::Ping);
+    assert_eq!(hear(&mut client), Some((1, 0)));
+    (client, loop_.it.clients.keys().into_iter().find(|key| !known.contains(key)).unwrap())
+}
+
+/// Sends until the kernel takes no more.
+fn flood(client: &mut Client) {
+    client.set_nonblocking(true).unwrap();
+    let pings = encoded(Request::Ping, 2..10_000);
+    let error = std::iter::repeat_with(|| client.write(&pings)).find_map(Result::err).unwrap();
+    assert_eq!(error.kind(), ErrorKind::WouldBlock);
+}
+
+/// Gives a connection `bytes` of output, and lets the kernel take what it can.
+fn reply(it: &mut EventLoop, key: ClientKey, bytes: usize) {
+    it.clients[key].connection.output_mut().extend(&vec![0; bytes]);
+    for _ in 0..3 {
+        it.clients.note_output(key);
+        sending::send_all(&mut it.cx, &mut it.clients);
+    }
+}
+
+/// Reads to the end of the stream while the loop runs. Returns how many bytes came.
+fn read_all(it: &mut EventLoop, clock: &sim::SimClock, mut client: Client) -> io::Result<u64> {
+    let reader = thread::spawn(move || io::copy(&mut client, &mut io::sink()));
+    turn_until(it, clock, |_| reader.is_finished());
+    reader.join().unwrap()
+}
+
+fn sweep(it: &mut EventLoop, clock: &sim::SimClock) {
+    clock.advance(1_000_000_000);
+    turn_until(it, clock, |_| true);
+}
+
+/// Guarantee: M16
+#[test]
+fn burst_cannot_fill_the_sockets_of_a_small_process() {
+    let queued_bytes = |process_mib| {
+        let clock = sim::SimClock::new();
+        let (mut loop_, _heap) = charged(&clock, process_mib);
+        let mut crowd = [(); 20].map(|()| connect(&mut loop_, &clock).0);
+        crowd.iter_mut().for_each(flood);
+        loop_.it.clients.queued_bytes(clock.now())
+    };
+    assert!((1..2 * 20 * LEAST_QUEUE_BYTES).contains(&queued_bytes(128)));
+    assert!(queued_bytes(2_048) > SHARE_BYTES, "a large process keeps the kernel's sizes");
+}
+
+/// Guarantee: M16
+#[test]
+fn busy_sockets_divide_the_share_and_grow_when_others_close() {
+    let clock = sim::SimClock::new();
+    let (mut loop_, _heap) = charged(&clock, 128);
+    let mut crowd = Vec::from([(); 10].map(|()| connect(&mut loop_, &clock)));
+    let it = &mut loop_.it;
+    let limits = |it: &EventLoop| {
+        Vec::from_iter(it.clients.values().map(|client| client.queue_limit.unwrap() >> 10))
+    };
+    assert_eq!(limits(it), [8; 10]);
+
+    // The first client sends little, and takes nothing from the others.
+    for (client, _) in &mut crowd[1..] {
+        let requests = it.cx.counters.requests + 100;
+        client.write_all(&encoded(Request::Ping, 2..102)).unwrap();
+        turn_until(it, &clock, |it| it.cx.counters.requests == requests);
+    }
+    assert_eq!(limits(it), [8, 64, 32, 21, 16, 12, 10, 9, 8, 8]);
+
+    crowd.drain(1..6);
+    turn_until(it, &clock, |it| it.clients.len() == 5);
+    sweep(it, &clock);
+    assert_eq!(limits(it), [8, 32, 32, 8, 8]);
+
+    let (client, key) = &mut crowd[1];
+    flood(client);
+    assert!(it.clients[*key].queued_bytes() <= (32 << 10) + PACKET_BYTES);
+}
+
+/// Guarantee: M15, M16
+#[test]
+fn paused_reader_leaves_little_in_the_kernel_and_gets_its_whole_reply() {
+    let clock = sim::SimClock::new();
+    let (mut loop_, _heap) = charged(&clock, 128);
+    let (client, key) = connect(&mut loop_, &clock);
+    let it = &mut loop_.it;
+    reply(it, key, 4 << 20);
+    (0..20).for_each(|_| sweep(it, &clock));
+    assert!(it.clients[key].is_wide());
+    assert!(it.clients[key].queued_bytes() <= SHARE_BYTES / 8 + 2 * PACKET_BYTES);
+
+    client.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(read_all(it, &clock, client).unwrap(), 4 << 20);
+}
+
+/// Guarantee: M16
+#[test]
+fn short_memory_resets_full_sockets_before_idle_ones() {
+    let clock = sim::SimClock::new();
+    let (mut loop_, heap) = charged(&clock, 2_048);
+    let [(_idle, idle_key), (stalled, key)] = [(); 2].map(|()| connect(&mut loop_, &clock));
+    let it = &mut loop_.it;
+
+    heap.set(1_700, Some(50 * MIB));
+    sweep(it, &clock);
+    assert_eq!(it.clients.len(), 2, "the queues belong to other sockets");
+
+    // The connection looks idle, because the kernel takes the whole reply.
+    heap.set(1_690, Some(50 * MIB));
+    reply(it, key, 256 << 10);
+    it.cx.limits.connection_bytes = 32 << 10;
+    sweep(it, &clock);
+    assert_eq!(it.clients.len(), 2, "there is enough memory");
+
+    heap.set(1_700, Some(50 * MIB));
+    sweep(it, &clock);
+    assert_eq!(it.clients.keys(), [idle_key]);
+    assert_eq!(read_all(it, &clock, stalled).unwrap_err().kind(), ErrorKind::ConnectionReset);
+}
+
+/// Guarantee: M16
+#[test]
+fn last_reply_is_discarded_only_if_it_stays_unread_while_sockets_fill_the_memory() {
+    const BYTES: usize = 256 << 10;
+    let read = |heap_mib, socket_mib, is_late| {
+        let clock = sim::SimClock::new();
+        let (mut loop_, heap) = charged(&clock, 2_048);
+        let (client, key) = connect(&mut loop_, &clock);
+        let it = &mut loop_.it;
+        heap.set(heap_mib, Some(socket_mib * MIB));
+        reply(it, key, BYTES);
+        client.shutdown(Shutdown::Write).unwrap();
+        sweep(it, &clock);
+        turn_until(it, &clock, |it| it.clients.values().all(|it| it.lingering.is_some()));
+        if is_late {
+            sweep(it, &clock);
+            assert!(it.clients.is_empty());
+        }
+        read_all(it, &clock, client).map_err(|e| e.kind())
+    };
+    assert_eq!(read(1_500, 50, true), Err(ErrorKind::ConnectionReset));
+    let spared = [read(1_500, 50, false), read(1_400, 50, true), read(1_600, 0, true)];
+    assert_eq!(spared, [Ok(BYTES as u64); 3]);
+}
