@@ -31,6 +31,16 @@ pub type Resolver = Arc<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Syn
 pub trait Network {
     /// Opens a listening socket. Its events have this token.
     fn listen(&self, at: &Place, token: usize) -> io::Result<Box<dyn Listener>>;
+    /// Like [`Network::listen`], but connections begin with queues of this size. The default
+    /// implementation ignores the size.
+    fn listen_with_queues(
+        &self,
+        at: &Place,
+        token: usize,
+        _bytes: u32,
+    ) -> io::Result<Box<dyn Listener>> {
+        self.listen(at, token)
+    }
     /// Begins to connect. [`Stream::peer`] has the result after an event.
     fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Stream>>;
     /// Replaces `events` with the next ones. Waits for the first one until `timeout` has passed.
@@ -53,10 +63,6 @@ pub trait Listener: Debug {
     fn accept(&self) -> io::Result<(Box<dyn Stream>, Option<SocketAddr>)>;
     /// The address with the port that the system has picked. A Unix socket has none.
     fn address(&self) -> io::Result<Option<SocketAddr>>;
-    /// New connections begin with queues of this size, if the system has such queues.
-    fn begin_with_queue(&self, _bytes: u32) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 /// One end of a connection. It sends small writes without delay.

@@ -53,6 +53,7 @@ mod settings;
 mod signals;
 mod slow_disks;
 mod small_machines;
+#[cfg(target_os = "linux")]
 mod socket_queues;
 mod stale_reads;
 mod start_memory;

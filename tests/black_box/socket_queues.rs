@@ -1,5 +1,5 @@
 //! Clients fill the kernel's queues of a node with 128 MiB. Only version 2 of cgroups charges the
-//! node for them. Under version 1, these tests check its heap alone.
+//! node for them. Under version 1, the long tests check its heap alone.
 
 use beachdb::base::SequenceNumber;
 use beachdb::proto::{Opcode, Request};
@@ -49,6 +49,48 @@ fn burst(daemon: &Daemon, crowd: &mut [Wire], bytes: &[u8]) {
     }
     daemon.signal("CONT");
     let_time_pass(Duration::from_secs(3));
+}
+
+/// The bytes that the node has not read from its clients.
+fn unread_bytes(daemon: &Daemon) -> usize {
+    let port = format!(":{:04X}", daemon.listen.port());
+    let unread = |line: &str| {
+        let fields = Vec::from_iter(line.split_whitespace());
+        let (_, bytes) = fields[4].split_once(':').filter(|_| fields[1].ends_with(&port))?;
+        usize::from_str_radix(bytes, 16).ok()
+    };
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("it is Linux");
+    table.lines().filter_map(unread).sum()
+}
+
+/// Guarantee: M16
+#[test]
+fn small_queues_apply_before_a_connection_is_accepted() {
+    // In its own mount namespace, the node sees a group of version 2 with 128 MiB.
+    let script = r#"mount -t tmpfs group /sys/fs/cgroup && cd /sys/fs/cgroup &&
+        echo 134217728 > memory.max && echo sock 0 > memory.stat && echo 0::/ > own &&
+        mount --bind own /proc/$$/cgroup && cd / && exec "$@""#;
+    let wrap = ["unshare", "--mount", "sh", "-c", script, "sh"];
+    let probe = std::process::Command::new(wrap[0]).args(&wrap[1..]).arg("true").output();
+    if !probe.is_ok_and(|output| output.status.success()) {
+        return testkit::skip(testkit::Ability::Mounts, "cannot show the node a cgroup");
+    }
+
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start_under(&wrap, dir.path(), &[]);
+    daemon.connect().put_patiently(b"k", b"v").written();
+    daemon.signal("STOP");
+    wait_until("the node has stopped", || daemon.is_stopped());
+    let mut early = daemon.connect();
+    let frame = put_frames(1, 1 << 20);
+    let (begun, rest) = frame.split_at(16 << 10);
+    early.send_raw(begun);
+    wait_until("some bytes have arrived", || unread_bytes(&daemon) > 1_000);
+    assert!(unread_bytes(&daemon) < begun.len());
+
+    daemon.signal("CONT");
+    early.send_raw(rest);
+    early.reply().written();
 }
 
 /// Guarantee: M16

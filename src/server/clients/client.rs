@@ -12,11 +12,11 @@ use std::net::SocketAddr;
 /// The size of a read in a batch, or while the server holds much incomplete input.
 pub const SMALL_READ_BYTES: usize = 4 << 10;
 /// The kernel's memory for a socket, without its queues.
-pub const SOCKET_BYTES: usize = 4 << 10;
-/// The smallest limit on each queue of a socket.
+const SOCKET_BYTES: usize = 4 << 10;
+/// The smallest limit on a queue of a socket.
 pub const LEAST_QUEUE_BYTES: usize = 8 << 10;
 /// The usual memory of a connection, and what TLS and HTTP/2 add to it under load.
-const CONNECTION_BYTES: usize = SOCKET_BYTES + (2 << 10);
+const CONNECTION_BYTES: usize = 2 << 10;
 const TLS_BYTES: usize = 22 << 10;
 const HTTP2_BYTES: usize = 32 << 10;
 
@@ -135,8 +135,10 @@ pub struct Client {
     pub refused: bool,
     /// When the sending side was closed. From then on, input is read and dropped.
     pub lingering: Option<Nanos>,
-    /// The limit on each queue of its socket. `None` if the kernel chooses their sizes.
+    /// The limit on its socket's receive queue. `None` if the kernel chooses the size.
     pub queue_limit: Option<usize>,
+    /// The bytes that it has received. Each sweep halves this number.
+    pub recent_bytes: usize,
     /// The connection's input memory, as counted in the loop's total.
     pub counted_input: usize,
     /// The connection's output memory, as counted in the loop's total.
@@ -162,6 +164,7 @@ impl Client {
             refused: false,
             lingering: None,
             queue_limit: None,
+            recent_bytes: 0,
             counted_input: 0,
             counted_output: 0,
             counted_buffers: 0,
@@ -175,7 +178,12 @@ impl Client {
         }
         let tls = if self.socket.is_tls() { TLS_BYTES } else { 0 };
         let http2 = if self.connection.is_http2() { HTTP2_BYTES } else { 0 };
-        CONNECTION_BYTES + tls + http2 + self.queue_limit.map_or(0, |_| LEAST_QUEUE_BYTES)
+        self.kernel_bytes() + CONNECTION_BYTES + tls + http2
+    }
+
+    /// The memory that the process keeps free for its socket. It never changes.
+    pub fn kernel_bytes(&self) -> usize {
+        SOCKET_BYTES + self.queue_limit.map_or(0, |_| LEAST_QUEUE_BYTES)
     }
 
     /// The kernel's memory for the queues of its socket. It takes a system call.
@@ -183,7 +191,7 @@ impl Client {
         self.socket.socket().queued_bytes()
     }
 
-    /// Whether its socket has more than the smallest queues.
+    /// Whether its socket has more than the smallest receive queue.
     pub fn is_wide(&self) -> bool {
         self.queue_limit > Some(LEAST_QUEUE_BYTES)
     }

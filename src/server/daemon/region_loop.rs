@@ -6,7 +6,7 @@ use crate::daemon::preparation::{self, refusal};
 use crate::daemon::regions::Regions;
 use crate::daemon::system::System;
 use crate::event_loop::{
-    Context, End, EventLoop, Limits, LoopConfig, Ports, RegionHandle, Service,
+    Context, End, EventLoop, Limits, LoopConfig, Ports, RegionHandle, Service, first_queue_bytes,
 };
 use crate::net::tls_config::{Certificates, TlsConfig};
 use crate::observation::recorder::Dumper;
@@ -101,7 +101,8 @@ impl Unopened {
         reloader: &Reloader,
         at: &Addresses,
     ) -> Result<(Self, Addresses), ServerError> {
-        let (ports, bound) = Ports::bind(&*system.network(), at)?;
+        let queue_bytes = first_queue_bytes(system.heap(), reloader.config().sizes.process_limit());
+        let (ports, bound) = Ports::bind(&*system.network(), at, queue_bytes)?;
         Ok((Self::with_ports(system, ports, reloader)?, bound))
     }
 

@@ -36,7 +36,7 @@ const ACCEPTS_PER_TURN: usize = 256;
 /// Connections above the limit that may stay open until they have received the error.
 const MAX_REFUSED: usize = 64;
 /// The most that the kernel usually queues for a connection before it is accepted.
-const FIRST_QUEUE_BYTES: usize = 256 << 10;
+const EARLY_BYTES: usize = 256 << 10;
 /// A connection that is silent for this long may be closed to make room.
 const IDLE: u64 = 10_000_000_000;
 /// The same limit during a handshake, which takes a few round trips.
@@ -142,7 +142,7 @@ impl Acceptor {
                 Some(Ok(Some(accepted))) => {
                     self.is_failing = false;
                     // The kernel now charges the node for the bytes that have already arrived.
-                    cx.memory_gauge.note_growth(FIRST_QUEUE_BYTES);
+                    cx.memory_gauge.note_growth(EARLY_BYTES);
                     let address = accepted.from.ip();
                     let full = reached_limit(cx, clients).filter(|full| {
                         !handshakes.make_room_for(cx, clients, address, full.limit)
@@ -172,7 +172,7 @@ impl Acceptor {
     fn open(
         cx: &mut Context,
         clients: &mut Clients,
-        Accepted { socket, from: peer, security }: Accepted,
+        Accepted { socket, from: peer, security, queue_bytes }: Accepted,
         full: Option<Full>,
         is_draining: bool,
     ) {
@@ -221,7 +221,8 @@ impl Acceptor {
             connection.wind_down();
         }
 
-        let key = clients.insert(Client::new(cx.now, socket, peer, connection));
+        let client = Client::new(cx.now, socket, peer, connection);
+        let key = clients.insert(Client { queue_limit: queue_bytes, ..client });
         if let Err(e) = clients[key].socket.register(key.token()) {
             let error = e.to_string();
             log::warn!("clients: cannot register a connection client={peer} error={error:?}");

@@ -37,6 +37,8 @@ pub(super) struct Clients {
     pub dirty: Vec<ClientKey>,
     /// The number of connections that have [`Client::refused`] set.
     refused: usize,
+    /// The sum of [`Client::kernel_bytes`].
+    kernel_bytes: usize,
     /// The number of connections for which [`Client::is_wide`] holds.
     wide_count: usize,
     /// The sum of [`Client::queued_bytes`], and the turn in which it was counted.
@@ -112,23 +114,31 @@ impl Clients {
         self.buffer_bytes
     }
 
+    pub const fn kernel_bytes(&self) -> usize {
+        self.kernel_bytes
+    }
+
     pub const fn wide_count(&self) -> usize {
         self.wide_count
     }
 
-    /// The kernel's memory for the queues of all sockets. They are asked only once in a turn.
+    /// The kernel's memory for the queues of all sockets. The sum is cached until `now` changes.
     pub fn queued_bytes(&mut self, now: Nanos) -> usize {
         self.queued.take_if(|(at, _)| *at != now);
         let count = || (now, self.slots.values().map(Client::queued_bytes).sum());
         self.queued.get_or_insert_with(count).1
     }
 
-    pub fn set_queue_limit(&mut self, key: ClientKey, bytes: usize) {
+    /// Clears the cache of [`Clients::queued_bytes`].
+    pub const fn forget_queues(&mut self) {
+        self.queued = None;
+    }
+
+    pub fn raise_queue_limit(&mut self, key: ClientKey, bytes: usize) {
         let client = &mut self.slots[key];
-        self.wide_count -= usize::from(client.is_wide());
+        debug_assert!(client.queue_limit.is_some_and(|limit| limit < bytes));
+        self.wide_count += usize::from(!client.is_wide());
         client.queue_limit = Some(bytes);
-        self.wide_count += usize::from(client.is_wide());
-        self.recount(key);
     }
 
     /// The memory of all unsent replies.
@@ -146,6 +156,7 @@ impl Clients {
 
     pub fn insert(&mut self, client: Client) -> ClientKey {
         debug_assert!(!client.refused && client.connection.memory_bytes() == 0);
+        self.kernel_bytes += client.kernel_bytes();
         let key = self.slots.insert(client);
         self.recount(key);
         key
@@ -159,6 +170,7 @@ impl Clients {
         self.output_bytes -= client.counted_output;
         self.buffer_bytes -= client.counted_buffers;
         self.refused -= usize::from(client.refused);
+        self.kernel_bytes -= client.kernel_bytes();
         self.wide_count -= usize::from(client.is_wide());
         Some(client)
     }

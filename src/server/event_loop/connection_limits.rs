@@ -9,15 +9,14 @@
 //! | 7/8 of its memory | twice their share | The loop closes enough of them to free one share |
 //!
 //! The *share* is [`connection_bytes`](super::reloading::Limits::connection_bytes).
-//! The memory of connections includes the [queues](queue_limits) of their sockets, if the cgroup is
-//! charged for them.
+//! The memory of connections includes the [queues](super::queue_limits) of their sockets, if the
+//! cgroup is charged for them.
 //!
 //! Invariant: whatever else fills the memory, connections keep their share.
 
 use super::client_table::Clients;
 use super::context::Context;
-use super::queue_limits;
-use crate::clients::client::{Client, ClientKey, SOCKET_BYTES};
+use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
 use crate::observation::counters::CloseReason;
 use crate::observation::limit_hits::Limit;
@@ -87,10 +86,11 @@ pub(super) fn lacks_memory(cx: &mut Context, clients: &mut Clients) -> bool {
 fn exceeds(cx: &mut Context, clients: &mut Clients, eighths: u64, shares: usize) -> bool {
     let least = cx.limits.connection_bytes.saturating_mul(shares);
     let lacking_bytes = least.saturating_sub(clients.buffer_bytes());
-    let kernel_bytes = clients.len() * (SOCKET_BYTES + queue_limits::reserved_bytes(cx));
-    let limit = (cx.limits.process_bytes / 8 * eighths).saturating_sub(kernel_bytes as u64);
+    let limit =
+        (cx.limits.process_bytes / 8 * eighths).saturating_sub(clients.kernel_bytes() as u64);
 
-    // The gauge also counts the sockets of peers and of other regions, but it is cheaper to ask.
+    // The gauge's total is cheap, but includes peers and other regions. It only rules out an
+    // excess, and the last condition measures this loop's sockets.
     (lacking_bytes == 0 || cx.memory_gauge.counts_sockets())
         && cx.memory_gauge.exceeds(cx.now, limit)
         && cx.memory_gauge.socket_bytes() >= lacking_bytes
@@ -100,6 +100,8 @@ fn exceeds(cx: &mut Context, clients: &mut Clients, eighths: u64, shares: usize)
 /// Closes some connections before the kernel would kill the process. They were accepted while there
 /// was room, but their buffers, their queues, or the caches have grown since.
 fn limit_memory(cx: &mut Context, clients: &mut Clients) {
+    // The reads of this turn may have emptied the queues.
+    clients.forget_queues();
     if !exceeds(cx, clients, 7, 2) {
         return;
     }

@@ -193,6 +193,7 @@ impl Stopping {
                 continue;
             }
 
+            queue_limits::lift(client);
             client.connection.say_goodbye(cx.now);
             clients.recount(key);
             if clients[key].connection.output().is_empty() {

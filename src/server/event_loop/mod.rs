@@ -68,6 +68,7 @@ mod website;
 pub use context::{Context, LoopConfig};
 pub use neighbors::RegionHandle;
 pub use ports::Ports;
+pub use queue_limits::first_queue_bytes;
 pub use reloading::Limits;
 pub use service::{Node, Service};
 
@@ -190,8 +191,6 @@ impl EventLoop {
         dumper: Dumper,
         region: Option<RegionHandle>,
     ) -> Self {
-        queue_limits::prepare(&cx, &listener);
-        queue_limits::prepare(&cx, &http);
         let listen = listener.addresses().next();
         let http_address = http.addresses().next();
         let http = if http.is_empty() { None } else { Some(HttpPort::new(http, HTTP)) };
@@ -747,7 +746,7 @@ impl EventLoop {
         let http_needs_sweep = self.website.sweep(self.cx.now);
         reply_limits::close_stalled(&mut self.cx, &mut self.clients);
         for key in self.clients.keys() {
-            queue_limits::grow(&self.cx, &mut self.clients, key);
+            queue_limits::sweep(&self.cx, &mut self.clients, key);
             sweep::check_timeouts(&mut self.cx, &mut self.clients, key);
         }
 

@@ -20,12 +20,18 @@ pub struct Ports {
 
 impl Ports {
     /// Binds all, so that a port in use is found before the data directory is touched. Also returns
-    /// the addresses, with the ports that the system has picked.
-    pub fn bind(network: &dyn Network, at: &Addresses) -> Result<(Self, Addresses), ServerError> {
+    /// the addresses, with the ports that the system has picked. The sockets of clients begin with
+    /// queues of `queue_bytes`.
+    pub fn bind(
+        network: &dyn Network,
+        at: &Addresses,
+        queue_bytes: Option<usize>,
+    ) -> Result<(Self, Addresses), ServerError> {
         let open = |what, token, addresses: &mut Vec<SocketAddr>, urls: &[Endpoint]| {
             let security = if token == HTTP { Security::Plain } else { Security::Tls };
             let own = addresses.iter().map(|at| Endpoint::of_tcp(*at, security));
-            let mut listeners = Listeners::default();
+            let mut listeners =
+                Listeners::with_queues(queue_bytes.filter(|_| token != peers::LISTEN));
             let mut bound = Vec::new();
             for endpoint in merge(own.chain(urls.iter().cloned())) {
                 let result = listeners.bind(endpoint.clone(), network, token);

@@ -1,26 +1,25 @@
 //! Bounds the kernel's queues of the clients' sockets.
 //!
 //! Under cgroup v2, these queues count as memory of the process. The kernel lets each one grow to
-//! megabytes, and clients fill them even while the loop does not run. A small process therefore
-//! sets their sizes itself, so that its clients wait instead:
+//! megabytes, so a small process limits them, and its clients wait instead.
 //!
-//! - Each socket begins with [`LEAST_QUEUE_BYTES`], for which the process keeps memory free.
-//! - A socket that needs more is *widened*. If `n` sockets are wide, it gets `1/n` of
-//!   [`WIDEST_FRACTION`].
-//!
-//! Invariants:
+//! Clients fill the receive queues even while the loop does not run, so their total is bounded:
+//! - Each one begins with [`LEAST_QUEUE_BYTES`], for which the process keeps memory free.
+//! - The loop *widens* the queue of a busy connection. The *widest queue* is an eighth of the
+//!   [connections' share](super::connection_limits). The `n`th wide queue gets `1/n` of that.
+//!   Together, all queues grow by less than the share.
 //! - A limit never shrinks, because TCP cannot take back a window that it has offered.
-//! - The `n`th oldest wide socket has at most `1/n` of the widest queue. So all of them together
-//!   gain less than the share of the [connections](super::connection_limits), in each direction.
 //!
-//! The kernel accepts up to 64 KiB of replies beyond a limit. Only the loop adds those, so the
-//! limits on connections see them in time.
+//! Only the loop fills the send queues, so it can close connections before memory runs out. It also
+//! limits unsent bytes, so that a few slow readers do not force it to close any. Bytes in transit
+//! do not count toward this limit.
 
 use super::client_table::Clients;
 use super::context::Context;
-use crate::clients::client::{ClientKey, LEAST_QUEUE_BYTES};
-use crate::net::listeners::Listeners;
+use crate::clients::client::{Client, ClientKey, LEAST_QUEUE_BYTES};
+use crate::daemon::system::Heap;
 use std::io;
+use std::rc::Rc;
 
 /// A process with this much memory has time to close connections before their queues fill it.
 const LARGE_PROCESS_BYTES: u64 = 2 << 30;
@@ -28,59 +27,60 @@ const LARGE_PROCESS_BYTES: u64 = 2 << 30;
 const WIDEST_FRACTION: usize = 8;
 /// The kernel's usual first receive queue.
 const USUAL_QUEUE_BYTES: usize = 128 << 10;
-/// A client that fills a packet may have more to send.
-pub(super) const FULL_PACKET_BYTES: usize = 1_200;
+/// A connection with this many [`Client::recent_bytes`] is busy. A client with the smallest queue
+/// reaches it if its round trips take less than 250 ms.
+const BUSY_BYTES: usize = 32 << 10;
 
-fn sets_sizes(cx: &Context) -> bool {
-    cx.memory_gauge.counts_sockets() && cx.limits.process_bytes < LARGE_PROCESS_BYTES
+/// The size with which the queues begin. `None` leaves all sizes to the kernel.
+pub fn first_queue_bytes(heap: Option<Rc<dyn Heap>>, process_bytes: Option<u64>) -> Option<usize> {
+    let is_charged = heap?.used_memory()?.socket_bytes.is_some();
+    (is_charged && process_bytes? < LARGE_PROCESS_BYTES).then_some(LEAST_QUEUE_BYTES)
 }
 
-/// The memory that the process keeps free for the queues of each connection.
-pub(super) fn reserved_bytes(cx: &Context) -> usize {
-    if sets_sizes(cx) { LEAST_QUEUE_BYTES } else { 0 }
-}
-
-/// The handshake offers the first window, so the listener must know its size.
-pub(super) fn prepare(cx: &Context, listeners: &Listeners) {
-    if sets_sizes(cx) {
-        log_failure(listeners.begin_with_queue(LEAST_QUEUE_BYTES as u32));
-    }
-}
-
-/// Limits the queues of a new connection. A few connections get wide ones at once.
+/// Limits the queues of a new connection. The first few connections are wide at once.
 pub(super) fn begin(cx: &Context, clients: &mut Clients, key: ClientKey) {
-    if !sets_sizes(cx) {
-        return;
-    }
-
-    raise(clients, key, LEAST_QUEUE_BYTES);
-    if share_of(cx, clients.len()) >= USUAL_QUEUE_BYTES {
+    let Some(first_bytes) = clients[key].queue_limit else { return };
+    let bytes = share_of(cx, clients.len());
+    let socket = clients[key].socket.socket();
+    log_failure(socket.limit_unsent(bytes.max(first_bytes) as u32));
+    log_failure(socket.limit_received(first_bytes as u32));
+    if bytes >= USUAL_QUEUE_BYTES {
         widen(cx, clients, key);
     }
 }
 
-/// A connection has filled one of its queues.
+/// Called after a connection has read.
 #[inline]
-pub(super) fn widen(cx: &Context, clients: &mut Clients, key: ClientKey) {
-    if clients[key].queue_limit == Some(LEAST_QUEUE_BYTES) {
-        raise(clients, key, share_of(cx, clients.wide_count() + 1));
+pub(super) fn widen_if_busy(cx: &Context, clients: &mut Clients, key: ClientKey) {
+    let Client { queue_limit, recent_bytes, .. } = clients[key];
+    if queue_limit == Some(LEAST_QUEUE_BYTES) && recent_bytes >= BUSY_BYTES {
+        widen(cx, clients, key);
     }
 }
 
-/// Part of each sweep: a wide socket grows after others have closed.
-pub(super) fn grow(cx: &Context, clients: &mut Clients, key: ClientKey) {
+/// Part of each sweep. A wide queue grows after others have closed.
+pub(super) fn sweep(cx: &Context, clients: &mut Clients, key: ClientKey) {
+    clients[key].recent_bytes /= 2;
     if clients[key].is_wide() {
-        raise(clients, key, share_of(cx, clients.wide_count()));
+        widen(cx, clients, key);
     }
 }
 
-/// Whether the process cannot afford to leave the bytes in this socket to the kernel. After the
-/// socket is closed, no limit could free them.
+/// Removes the limit on unsent bytes, so that the kernel accepts a stopping node's last replies.
+pub(super) fn lift(client: &Client) {
+    if client.queue_limit.is_some() {
+        log_failure(client.socket.socket().limit_unsent(u32::MAX));
+    }
+}
+
+/// Whether closing must reset this connection, because socket queues leave the process short of
+/// memory. After a normal close, the process could not free the unsent bytes.
 pub(super) fn is_burden(cx: &mut Context, clients: &Clients, key: ClientKey) -> bool {
+    let eighth = cx.limits.process_bytes / 8;
     cx.memory_gauge.counts_sockets()
-        && clients[key].queued_bytes() > 0
-        && cx.memory_gauge.exceeds(cx.now, cx.limits.process_bytes / 4 * 3)
-        && cx.memory_gauge.socket_bytes() >= cx.limits.connection_bytes
+        && clients[key].queued_bytes() > LEAST_QUEUE_BYTES
+        && cx.memory_gauge.exceeds(cx.now, 6 * eighth)
+        && cx.memory_gauge.socket_bytes() as u64 >= eighth
 }
 
 /// Called before a connection is closed.
@@ -94,18 +94,15 @@ fn share_of(cx: &Context, count: usize) -> usize {
     cx.limits.connection_bytes / WIDEST_FRACTION / count
 }
 
-fn raise(clients: &mut Clients, key: ClientKey, bytes: usize) {
-    if clients[key].queue_limit >= Some(bytes) {
-        return;
+fn widen(cx: &Context, clients: &mut Clients, key: ClientKey) {
+    let bytes = share_of(cx, clients.wide_count() + usize::from(!clients[key].is_wide()));
+    if clients[key].queue_limit < Some(bytes) {
+        clients.raise_queue_limit(key, bytes);
+        log_failure(clients[key].socket.socket().limit_received(bytes as u32));
     }
-
-    clients.set_queue_limit(key, bytes);
-    let socket = clients[key].socket.socket();
-    log_failure(socket.limit_received(bytes as u32));
-    log_failure(socket.limit_unsent(bytes as u32));
 }
 
-/// A Unix socket has no such options, and an old kernel lacks some.
+/// A Unix socket lacks some of these options.
 fn log_failure(result: io::Result<()>) {
     if let Err(e) = result {
         log::debug!("clients: cannot limit the queues of a socket error={:?}", e.to_string());

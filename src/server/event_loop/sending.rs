@@ -2,7 +2,6 @@
 
 use super::client_table::{Clients, log_failed};
 use super::context::Context;
-use super::queue_limits;
 use crate::clients::client::{Client, ClientKey};
 use crate::observation::counters::CloseReason;
 use beachdb_base::trace::Stage;
@@ -85,9 +84,6 @@ fn send(cx: &mut Context, clients: &mut Clients, key: ClientKey, batched: io::Re
         });
     }
 
-    if sent < unsent {
-        queue_limits::widen(cx, clients, key);
-    }
     clients.recount(key);
     match result {
         // When it would block, the socket's next writable edge makes it dirty again.

@@ -2,8 +2,7 @@
 
 use super::client_table::log_failed;
 use super::front::Front;
-use super::queue_limits::{self, FULL_PACKET_BYTES};
-use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET, reply_limits};
+use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET, queue_limits, reply_limits};
 use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
 use crate::clients::login_delays::WaitingLogin;
 use crate::observation::counters::CloseReason;
@@ -198,13 +197,13 @@ impl EventLoop {
             }
             Input::Socket | Input::Nothing => (0, Ok(None)),
         };
-        let has_full_packet = matches!(read, Ok(Some(FULL_PACKET_BYTES..)));
         match read {
             Ok(Some(0)) => client.connection.feed_end(now, &mut front),
             Ok(Some(n)) => {
                 let bytes = &self.scratch[start..start + n];
                 front.cx.counters.bytes_in += n as u64;
                 client.usage.total.received_bytes += n as u64;
+                client.recent_bytes += n;
                 // The node does not know a refused connection, and would not learn of its end.
                 if !client.refused {
                     front.introduce(client.socket.take_names());
@@ -246,9 +245,7 @@ impl EventLoop {
         if failed {
             return self.clients.close(&mut self.cx, key, CloseReason::Failed);
         }
-        if has_full_packet {
-            queue_limits::widen(&self.cx, &mut self.clients, key);
-        }
+        queue_limits::widen_if_busy(&self.cx, &mut self.clients, key);
         if has_output {
             self.clients.mark_dirty(key);
         }

@@ -287,7 +287,7 @@ fn assemble(
 fn bind_any(network: &dyn net::Network) -> Ports {
     let [listen, peer] = [(); 2].map(|()| vec![testkit::reserve_address()]);
     let at = crate::settings::config::Addresses { listen, peer, ..Default::default() };
-    Ports::bind(network, &at).unwrap().0
+    Ports::bind(network, &at, None).unwrap().0
 }
 
 /// Waits until the packets that were sent so far have arrived. macOS delivers loopback packets in

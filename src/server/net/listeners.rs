@@ -46,6 +46,8 @@ pub struct Accepted {
     pub socket: Box<dyn Stream>,
     pub from: SocketAddr,
     pub security: Security,
+    /// The size of its queues, unless the kernel has chosen it.
+    pub queue_bytes: Option<usize>,
 }
 
 #[derive(Debug, Default)]
@@ -56,9 +58,15 @@ pub struct Listeners {
     last: usize,
     /// The time of the next attempt. Events are edges, so it is set until accept blocks.
     due: Option<Nanos>,
+    queue_bytes: Option<usize>,
 }
 
 impl Listeners {
+    /// The connections of its sockets will begin with queues of this size.
+    pub fn with_queues(queue_bytes: Option<usize>) -> Self {
+        Self { queue_bytes, ..Self::default() }
+    }
+
     /// Opens one more socket, and returns its endpoint.
     pub fn bind(
         &mut self,
@@ -66,7 +74,10 @@ impl Listeners {
         network: &dyn Network,
         token: usize,
     ) -> io::Result<Endpoint> {
-        let socket = network.listen(&at.place, token)?;
+        let socket = match self.queue_bytes {
+            Some(bytes) => network.listen_with_queues(&at.place, token, bytes as u32)?,
+            None => network.listen(&at.place, token)?,
+        };
         if let Place::Tcp(address) = &mut at.place {
             *address = socket.address()?.expect("it is an IP socket");
         }
@@ -82,12 +93,6 @@ impl Listeners {
     /// The TCP addresses, in the order in which they were bound.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.sockets.iter().filter_map(|(_, endpoint)| endpoint.tcp())
-    }
-
-    /// Sets the first queues of new connections. Returns the last error.
-    pub fn begin_with_queue(&self, bytes: u32) -> io::Result<()> {
-        let results = self.sockets.iter().map(|(socket, _)| socket.begin_with_queue(bytes));
-        results.filter(Result::is_err).last().unwrap_or(Ok(()))
     }
 
     /// A socket has an event. This does not end a pause.
@@ -132,7 +137,8 @@ impl Listeners {
             let (listener, endpoint) = &self.sockets[self.last];
             if let Some((socket, from)) = accept::next(|| listener.accept())? {
                 let from = from.unwrap_or(LOCAL);
-                return Ok(Some(Accepted { socket, from, security: endpoint.security }));
+                let (security, queue_bytes) = (endpoint.security, self.queue_bytes);
+                return Ok(Some(Accepted { socket, from, security, queue_bytes }));
             }
         }
         Ok(None)

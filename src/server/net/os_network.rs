@@ -82,16 +82,33 @@ impl OsNetwork {
         self.register(&mut SourceFd(&reader.as_raw_fd()), token)?;
         Ok((reader, writer))
     }
-}
 
-impl Network for OsNetwork {
-    fn listen(&self, at: &Place, token: usize) -> io::Result<Box<dyn Listener>> {
-        let socket = bind(at)?;
+    fn listen_on(&self, socket: Socket, token: usize) -> io::Result<Box<dyn Listener>> {
         // This call also begins to listen.
         deepen_backlog(&socket)?;
         socket.set_nonblocking(true)?;
         self.register(&mut SourceFd(&socket.as_raw_fd()), token)?;
         Ok(Box::new(OsListener { socket, poll: Rc::clone(&self.poll) }))
+    }
+}
+
+impl Network for OsNetwork {
+    fn listen(&self, at: &Place, token: usize) -> io::Result<Box<dyn Listener>> {
+        self.listen_on(bind(at)?, token)
+    }
+
+    fn listen_with_queues(
+        &self,
+        at: &Place,
+        token: usize,
+        bytes: u32,
+    ) -> io::Result<Box<dyn Listener>> {
+        let socket = bind(at)?;
+        // Kernels before Linux 5.14 lack one of the options.
+        if let Err(e) = platform::begin_with_queues(socket.as_fd(), bytes) {
+            log::debug!("net: cannot set the first queues error={:?}", e.to_string());
+        }
+        self.listen_on(socket, token)
     }
 
     fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Stream>> {
@@ -181,10 +198,6 @@ impl Listener for OsListener {
 
     fn address(&self) -> io::Result<Option<SocketAddr>> {
         Ok(self.socket.local_addr()?.as_socket())
-    }
-
-    fn begin_with_queue(&self, bytes: u32) -> io::Result<()> {
-        platform::begin_with_queue(self.socket.as_fd(), bytes)
     }
 }
 

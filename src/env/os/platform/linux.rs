@@ -32,9 +32,15 @@ pub fn tcp_counters(socket: BorrowedFd<'_>) -> Option<TcpCounters> {
     })
 }
 
-/// Limits the unsent bytes that the kernel accepts for a TCP connection.
+/// Limits the unsent bytes that the kernel accepts for a connection.
 pub fn limit_unsent(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
-    set_option(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, bytes)
+    match set_option(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, bytes) {
+        // It is a Unix socket. The kernel doubles the value.
+        Err(e) if e.raw_os_error() == Some(libc::EOPNOTSUPP) => {
+            set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUF, bytes / 2)
+        }
+        result => result,
+    }
 }
 
 /// Limits the memory of a TCP connection's receive queue. The sysctl `net.core.rmem_max` may lower
@@ -46,10 +52,10 @@ pub fn limit_received(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
 }
 
 /// Sets the first receive queue of a listening socket's connections, and limits their unsent bytes.
-pub fn begin_with_queue(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
+pub fn begin_with_queues(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
     limit_unsent(socket, bytes)?;
     set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUF, bytes / 2)?;
-    // If the size stays locked, as before Linux 5.14, a window can never exceed 64 KiB.
+    // `SO_RCVBUF` locks the size, which caps the window at 64 KiB. Linux 5.14 can unlock it.
     set_option(socket, libc::SOL_SOCKET, libc::SO_BUF_LOCK, 0)
 }
 

@@ -29,7 +29,7 @@ pub fn limit_received(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()> {
 }
 
 /// Does nothing, like [`limit_received`].
-pub fn begin_with_queue(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()> {
+pub fn begin_with_queues(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()> {
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use super::connection_memory::{MIB, Pretended, add, turn_until};
 use super::*;
 use crate::clients::client::LEAST_QUEUE_BYTES;
+use crate::net::listeners::{Endpoint, Security};
 use std::io::ErrorKind;
 
 /// The share of the connections in these tests. The widest queue has an eighth of it.
@@ -19,9 +20,10 @@ fn charged(clock: &sim::SimClock, process_mib: u64) -> (Assembled, Rc<Pretended>
     cx.limits.process_bytes = process_mib * MIB;
     cx.limits.connection_bytes = SHARE_BYTES;
 
-    let closed = Acceptor::new(cx.now, Listeners::default());
-    let listeners = std::mem::replace(acceptor, closed).into_listeners();
-    queue_limits::prepare(cx, &listeners);
+    let queue_bytes = first_queue_bytes(Some(heap.clone()), Some(cx.limits.process_bytes));
+    let mut listeners = Listeners::with_queues(queue_bytes);
+    loop_.listen = testkit::reserve_address();
+    listeners.bind(Endpoint::of_tcp(loop_.listen, Security::Plain), &*cx.network, LISTEN).unwrap();
     *acceptor = Acceptor::new(cx.now, listeners);
     (loop_, heap)
 }
@@ -30,6 +32,7 @@ fn charged(clock: &sim::SimClock, process_mib: u64) -> (Assembled, Rc<Pretended>
 fn connect(loop_: &mut Assembled, clock: &sim::SimClock) -> (Client, ClientKey) {
     let known = loop_.it.clients.keys();
     let mut client = add(loop_, clock, Request::Ping);
+    client.set_write_timeout(Some(Duration::from_secs(10))).unwrap();
     assert_eq!(hear(&mut client), Some((1, 0)));
     (client, loop_.it.clients.keys().into_iter().find(|key| !known.contains(key)).unwrap())
 }
@@ -40,6 +43,19 @@ fn flood(client: &mut Client) {
     let pings = encoded(Request::Ping, 2..10_000);
     let error = std::iter::repeat_with(|| client.write(&pings)).find_map(Result::err).unwrap();
     assert_eq!(error.kind(), ErrorKind::WouldBlock);
+}
+
+/// Writes a value of this size, and waits for the reply.
+fn put(it: &mut EventLoop, clock: &sim::SimClock, client: &mut Client, kib: usize) {
+    let mut batch = beachdb_base::batch::WriteBatch::new();
+    batch.put(b"k", &vec![7; kib << 10]).unwrap();
+    let write = Request::Write { opcode: Opcode::Write, batch: testkit::batch_ref(&batch) };
+    let requests = it.cx.counters.requests;
+    thread::scope(|scope| {
+        scope.spawn(|| send(client, write, 1));
+        turn_until(it, clock, |it| it.cx.counters.requests > requests);
+    });
+    assert_eq!(hear(client), Some((1, 0)));
 }
 
 /// Gives a connection `bytes` of output, and lets the kernel take what it can.
@@ -90,21 +106,23 @@ fn busy_sockets_divide_the_share_and_grow_when_others_close() {
     assert_eq!(limits(it), [8; 10]);
 
     // The first client sends little, and takes nothing from the others.
+    put(it, &clock, &mut crowd[0].0, 20);
     for (client, _) in &mut crowd[1..] {
-        let requests = it.cx.counters.requests + 100;
-        client.write_all(&encoded(Request::Ping, 2..102)).unwrap();
-        turn_until(it, &clock, |it| it.cx.counters.requests == requests);
+        put(it, &clock, client, 40);
     }
     assert_eq!(limits(it), [8, 64, 32, 21, 16, 12, 10, 9, 8, 8]);
 
     crowd.drain(1..6);
     turn_until(it, &clock, |it| it.clients.len() == 5);
     sweep(it, &clock);
+    put(it, &clock, &mut crowd[0].0, 20);
     assert_eq!(limits(it), [8, 32, 32, 8, 8]);
 
     let (client, key) = &mut crowd[1];
+    put(it, &clock, client, 400);
     flood(client);
-    assert!(it.clients[*key].queued_bytes() <= (32 << 10) + PACKET_BYTES);
+    let bytes = it.clients[*key].queued_bytes();
+    assert!((2 * LEAST_QUEUE_BYTES..64 << 10).contains(&bytes), "{bytes}");
 }
 
 /// Guarantee: M15, M16
@@ -116,11 +134,24 @@ fn paused_reader_leaves_little_in_the_kernel_and_gets_its_whole_reply() {
     let it = &mut loop_.it;
     reply(it, key, 4 << 20);
     (0..20).for_each(|_| sweep(it, &clock));
-    assert!(it.clients[key].is_wide());
     assert!(it.clients[key].queued_bytes() <= SHARE_BYTES / 8 + 2 * PACKET_BYTES);
 
     client.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_all(it, &clock, client).unwrap(), 4 << 20);
+}
+
+#[test]
+fn kernel_takes_the_last_replies_when_the_node_stops() {
+    let clock = sim::SimClock::new();
+    let (mut loop_, _heap) = charged(&clock, 128);
+    let (_client, key) = connect(&mut loop_, &clock);
+    let it = &mut loop_.it;
+    reply(it, key, 512 << 10);
+    assert!(it.clients.output_bytes() > 0);
+
+    it.stopping.drained(&mut it.cx, &mut it.clients);
+    sending::send_all(&mut it.cx, &mut it.clients);
+    assert!(it.clients[key].connection.output().is_empty());
 }
 
 /// Guarantee: M16
@@ -131,18 +162,18 @@ fn short_memory_resets_full_sockets_before_idle_ones() {
     let [(_idle, idle_key), (stalled, key)] = [(); 2].map(|()| connect(&mut loop_, &clock));
     let it = &mut loop_.it;
 
-    heap.set(1_700, Some(50 * MIB));
+    heap.set(1_200, Some(300 * MIB));
     sweep(it, &clock);
     assert_eq!(it.clients.len(), 2, "the queues belong to other sockets");
 
     // The connection looks idle, because the kernel takes the whole reply.
-    heap.set(1_690, Some(50 * MIB));
+    heap.set(1_190, Some(300 * MIB));
     reply(it, key, 256 << 10);
     it.cx.limits.connection_bytes = 32 << 10;
     sweep(it, &clock);
     assert_eq!(it.clients.len(), 2, "there is enough memory");
 
-    heap.set(1_700, Some(50 * MIB));
+    heap.set(1_200, Some(300 * MIB));
     sweep(it, &clock);
     assert_eq!(it.clients.keys(), [idle_key]);
     assert_eq!(read_all(it, &clock, stalled).unwrap_err().kind(), ErrorKind::ConnectionReset);
@@ -168,7 +199,7 @@ fn last_reply_is_discarded_only_if_it_stays_unread_while_sockets_fill_the_memory
         }
         read_all(it, &clock, client).map_err(|e| e.kind())
     };
-    assert_eq!(read(1_500, 50, true), Err(ErrorKind::ConnectionReset));
-    let spared = [read(1_500, 50, false), read(1_400, 50, true), read(1_600, 0, true)];
+    assert_eq!(read(1_000, 300, true), Err(ErrorKind::ConnectionReset));
+    let spared = [read(1_000, 300, false), read(900, 300, true), read(1_200, 200, true)];
     assert_eq!(spared, [Ok(BYTES as u64); 3]);
 }
