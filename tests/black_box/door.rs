@@ -323,7 +323,8 @@ fn a_certificate_for_another_purpose_is_refused_by_name() {
         if !lacks.is_empty() {
             let why = format!("own.pem: its extendedKeyUsage lacks {lacks}, so");
             assert!(told.contains(&why), "{told}");
-            let (code, told) = beachd(&[]);
+            let any = "127.0.0.1:0";
+            let (code, told) = beachd(&["--listen", any, "--peer-listen", any, "--http", "off"]);
             assert!(code == Some(1) && told.contains(&why), "{code:?}: {told}");
         }
     }
