@@ -69,7 +69,8 @@ fn small_queues_apply_before_a_connection_is_accepted() {
     // In its own mount namespace, the node sees a group of version 2 with 128 MiB.
     let script = r#"mount -t tmpfs group /sys/fs/cgroup && cd /sys/fs/cgroup &&
         echo 134217728 > memory.max && echo sock 0 > memory.stat && echo 0::/ > own &&
-        mount --bind own /proc/$$/cgroup && cd / && exec "$@""#;
+        { grep -q ^0:: /proc/$$/cgroup || mount --bind own /proc/$$/cgroup; } &&
+        cd / && exec "$@""#;
     let wrap = ["unshare", "--mount", "sh", "-c", script, "sh"];
     let probe = std::process::Command::new(wrap[0]).args(&wrap[1..]).arg("true").output();
     if !probe.is_ok_and(|output| output.status.success()) {

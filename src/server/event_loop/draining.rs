@@ -187,13 +187,13 @@ impl Stopping {
     /// Sends the goodbye on each connection, after the node has answered every request.
     pub fn drained(&mut self, cx: &mut Context, clients: &mut Clients) {
         self.drained.get_or_insert(cx.now);
+        queue_limits::lift(cx, clients);
         for key in clients.keys() {
             let client = &mut clients[key];
             if client.lingering.is_some() {
                 continue;
             }
 
-            queue_limits::lift(client);
             client.connection.say_goodbye(cx.now);
             clients.recount(key);
             if clients[key].connection.output().is_empty() {

@@ -60,15 +60,27 @@ pub(super) fn widen_if_busy(cx: &Context, clients: &mut Clients, key: ClientKey)
 
 /// Part of each sweep. A wide queue grows after others have closed.
 pub(super) fn sweep(cx: &Context, clients: &mut Clients, key: ClientKey) {
-    clients[key].recent_bytes /= 2;
+    let Client { queue_limit, recent_bytes, connection, .. } = &mut clients[key];
+    // The small queue may be what slows its request, so this time does not count against it.
+    if queue_limit.is_some_and(|it| it < USUAL_QUEUE_BYTES) && *recent_bytes >= BUSY_BYTES / 2 {
+        connection.left_waiting(cx.now);
+    }
+    *recent_bytes /= 2;
+
     if clients[key].is_wide() {
         widen(cx, clients, key);
     }
 }
 
-/// Removes the limit on unsent bytes, so that the kernel accepts a stopping node's last replies.
-pub(super) fn lift(client: &Client) {
-    if client.queue_limit.is_some() {
+/// Removes the limits on unsent bytes, so that the kernel accepts a stopping node's last replies.
+/// It does nothing if memory would then be short.
+pub(super) fn lift(cx: &mut Context, clients: &Clients) {
+    let limit = (cx.limits.process_bytes / 4 * 3).saturating_sub(clients.output_bytes() as u64);
+    if !cx.memory_gauge.counts_sockets() || cx.memory_gauge.exceeds(cx.now, limit) {
+        return;
+    }
+
+    for client in clients.values().filter(|client| client.queue_limit.is_some()) {
         log_failure(client.socket.socket().limit_unsent(u32::MAX));
     }
 }

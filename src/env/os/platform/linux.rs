@@ -16,6 +16,9 @@ const DATA_SEGS_OUT: usize = 39;
 const BYTES_SENT: usize = if cfg!(target_endian = "little") { 50 } else { 51 };
 const DSACK_DUPS: usize = 54;
 
+/// The kernel's default for the send queue of a Unix socket.
+const UNIX_QUEUE_BYTES: u32 = 208 << 10;
+
 /// The words of `SO_MEMINFO`.
 const RMEM_ALLOC: usize = 0;
 const WMEM_QUEUED: usize = 5;
@@ -37,7 +40,7 @@ pub fn limit_unsent(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
     match set_option(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, bytes) {
         // It is a Unix socket. The kernel doubles the value.
         Err(e) if e.raw_os_error() == Some(libc::EOPNOTSUPP) => {
-            set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUF, bytes / 2)
+            set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUF, bytes.min(UNIX_QUEUE_BYTES) / 2)
         }
         result => result,
     }

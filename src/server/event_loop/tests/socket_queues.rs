@@ -45,14 +45,17 @@ fn flood(client: &mut Client) {
     assert_eq!(error.kind(), ErrorKind::WouldBlock);
 }
 
-/// Writes a value of this size, and waits for the reply.
-fn put(it: &mut EventLoop, clock: &sim::SimClock, client: &mut Client, kib: usize) {
+fn put_frame(kib: usize) -> Vec<u8> {
     let mut batch = beachdb_base::batch::WriteBatch::new();
     batch.put(b"k", &vec![7; kib << 10]).unwrap();
-    let write = Request::Write { opcode: Opcode::Write, batch: testkit::batch_ref(&batch) };
+    encoded(Request::Write { opcode: Opcode::Write, batch: testkit::batch_ref(&batch) }, [1])
+}
+
+/// Writes a value of this size, and waits for the reply.
+fn put(it: &mut EventLoop, clock: &sim::SimClock, client: &mut Client, kib: usize) {
     let requests = it.cx.counters.requests;
     thread::scope(|scope| {
-        scope.spawn(|| send(client, write, 1));
+        scope.spawn(|| client.write_all(&put_frame(kib)).unwrap());
         turn_until(it, clock, |it| it.cx.counters.requests > requests);
     });
     assert_eq!(hear(client), Some((1, 0)));
@@ -141,17 +144,44 @@ fn paused_reader_leaves_little_in_the_kernel_and_gets_its_whole_reply() {
 }
 
 #[test]
-fn kernel_takes_the_last_replies_when_the_node_stops() {
-    let clock = sim::SimClock::new();
-    let (mut loop_, _heap) = charged(&clock, 128);
-    let (_client, key) = connect(&mut loop_, &clock);
-    let it = &mut loop_.it;
-    reply(it, key, 512 << 10);
-    assert!(it.clients.output_bytes() > 0);
+fn kernel_takes_the_last_replies_of_a_stopping_node_if_they_fit() {
+    let takes_all = |heap_mib| {
+        let clock = sim::SimClock::new();
+        let (mut loop_, heap) = charged(&clock, 128);
+        let (_client, key) = connect(&mut loop_, &clock);
+        let it = &mut loop_.it;
+        heap.set(heap_mib, Some(0));
+        reply(it, key, 512 << 10);
+        sweep(it, &clock);
+        assert!(it.clients.output_bytes() > 0);
 
-    it.stopping.drained(&mut it.cx, &mut it.clients);
-    sending::send_all(&mut it.cx, &mut it.clients);
-    assert!(it.clients[key].connection.output().is_empty());
+        it.stopping.drained(&mut it.cx, &mut it.clients);
+        sending::send_all(&mut it.cx, &mut it.clients);
+        it.clients[key].connection.output().is_empty()
+    };
+    assert_eq!([95, 96].map(takes_all), [true, false]);
+}
+
+#[test]
+fn frame_timeout_spares_a_client_that_its_small_queue_slows() {
+    let times_out = |bytes_per_s| {
+        let clock = sim::SimClock::new();
+        let (mut loop_, _heap) = charged(&clock, 128);
+        let (mut client, _) = connect(&mut loop_, &clock);
+        let it = &mut loop_.it;
+        it.cx.limits.timeouts.frame = 3_000_000_000;
+        for part in put_frame(400).chunks(bytes_per_s).take(20) {
+            let read = it.cx.counters.bytes_in + part.len() as u64;
+            client.write_all(part).unwrap();
+            turn_until(it, &clock, |it| it.cx.counters.bytes_in == read);
+            sweep(it, &clock);
+            if it.cx.counters.timeouts > 0 {
+                return true;
+            }
+        }
+        false
+    };
+    assert_eq!([12 << 10, 4 << 10].map(times_out), [false, true]);
 }
 
 /// Guarantee: M16
