@@ -7,7 +7,7 @@
 //!                            └─ rename, sync directory ───┘ (recycled)
 //! ```
 //!
-//! A spare is normally ready to become the next segment. There are two exceptions:
+//! The log normally has a spare, or is filling one. There are two exceptions:
 //! - The owner of an idle log can remove all spares ([`Writer::shed_spares`]). Until the next
 //!   rotation, a spare is then created only once the current segment is half full.
 //! - The owner can report that space is short ([`Writer::allow_spares`]). The log then has no
@@ -15,6 +15,10 @@
 //!
 //! The first spare is short, and each further one is larger, up to the size of a segment. A log
 //! with few writes therefore stays small.
+//!
+//! Filling a large spare at once would delay the log's syncs. A spare therefore grows in steps
+//! while the newest segment fills, and is complete when that segment is half full. Between two
+//! steps, an incomplete spare can become a shorter segment. A failed step removes the spare.
 //!
 //! A released segment is recycled only while there are fewer than
 //! [`Options::max_spares`](crate::Options::max_spares) spares. A recycled file keeps its old data
@@ -43,12 +47,16 @@ pub(super) const SPARE_EXTENSION: &str = "spare";
 
 /// The factor between the sizes of two new spares.
 const SPARE_GROWTH: u64 = 4;
+/// A new spare grows by multiples of this size.
+const FILL_STEP_BYTES: u64 = 4 << 20;
 
 /// A file that is ready to become a segment.
 #[derive(Debug)]
 pub(super) struct Spare {
     pub path: PathBuf,
     pub recycled_from: u64,
+    /// The part of a new spare that the file does not have yet.
+    unfilled: Range<u64>,
 }
 
 impl Spare {
@@ -67,6 +75,8 @@ pub(super) struct Spares {
     next_bytes: u64,
     filling: bool,
     releasing: bool,
+    /// A rotation is under way, so the writer still has the position in the old segment.
+    rotating: bool,
     has_reserve: bool,
     /// The spares were shed, and no segment was begun since.
     shed: bool,
@@ -86,6 +96,7 @@ impl Spares {
             next_bytes: LOG_SHORT_SEGMENT_BYTES,
             filling: false,
             releasing: false,
+            rotating: false,
             has_reserve,
             shed: false,
             room: Some(u64::MAX),
@@ -99,8 +110,12 @@ impl Spares {
     pub(super) const fn retire_below(&mut self, id: u64) {
         self.retired_below = id;
     }
+    pub(super) const fn group_is_done(&mut self) {
+        self.rotating = false;
+    }
     /// Takes a spare for a new segment.
     pub(super) fn take(&mut self) -> Option<Spare> {
+        self.rotating = true;
         self.shed = false;
         self.next_bytes = self.next_bytes.saturating_mul(SPARE_GROWTH);
         let at = self.ready.iter().rposition(|spare| !spare.has_data_below(self.retired_below))?;
@@ -192,8 +207,8 @@ pub struct MaintenanceJob {
 }
 
 enum Work {
-    /// Makes a zero-filled file: a spare, or the reserve.
-    Fill { path: PathBuf, bytes: u64, reserve: bool },
+    /// Writes zeros to a part of a spare or the reserve. `bytes` is the file's final length.
+    Fill { path: PathBuf, part: Range<u64>, bytes: u64, reserve: bool },
     /// Removes or renames segments, oldest first.
     Release { dir: PathBuf, victims: Vec<Victim> },
     /// Removes spares.
@@ -219,7 +234,7 @@ pub struct MaintenanceDone {
 
 #[derive(Debug)]
 enum Done {
-    Fill { path: PathBuf, reserve: bool },
+    Fill { path: PathBuf, unfilled: Range<u64>, reserve: bool },
     Release { recycled: Vec<Spare>, kept: Vec<Segment> },
     Shed,
     WriteBack,
@@ -230,13 +245,13 @@ impl MaintenanceJob {
     #[must_use]
     pub fn run(self) -> MaintenanceDone {
         match self.work {
-            Work::Fill { path, bytes, reserve } => {
+            Work::Fill { path, part, bytes, reserve } => {
                 // Only this process uses a spare, and its name becomes durable when it becomes a
                 // segment. Recovery finds the reserve by name, so the reserve gets its name only
                 // when it is complete.
                 let made = if reserve { path.with_extension("tmp") } else { path.clone() };
-                let mut result = check_free(&*self.disk, &path, bytes, reserve)
-                    .and_then(|()| fill(&*self.disk, &made, bytes));
+                let mut result = check_free(&*self.disk, &path, part.start..bytes, reserve)
+                    .and_then(|()| fill(&*self.disk, &made, part.clone()));
                 if let (true, Ok(()), Some(dir)) = (reserve, &result, path.parent()) {
                     result = (self.disk.rename(&made, &path).map_err(Failure::of_write))
                         .and_then(|()| self.disk.sync_dir(dir).map_err(Failure::of_sync));
@@ -244,7 +259,8 @@ impl MaintenanceJob {
                 if result.is_err() {
                     discard(&*self.disk, &made);
                 }
-                MaintenanceDone { work: Done::Fill { path, reserve }, result }
+                let work = Done::Fill { path, unfilled: part.end..bytes, reserve };
+                MaintenanceDone { work, result }
             }
             Work::Release { dir, victims } => {
                 let mut recycled = Vec::new();
@@ -258,7 +274,8 @@ impl MaintenanceJob {
                         (Err(_), _) => kept.push(victim.segment),
                         (Ok(()), None) => {}
                         (Ok(()), Some(path)) => {
-                            recycled.push(Spare { path, recycled_from: victim.segment.id });
+                            let recycled_from = victim.segment.id;
+                            recycled.push(Spare { path, recycled_from, unfilled: 0..0 });
                         }
                     }
                 }
@@ -293,10 +310,11 @@ impl MaintenanceJob {
 fn check_free(
     disk: &dyn Disk,
     path: &std::path::Path,
-    bytes: u64,
+    Range { start: filled, end: bytes }: Range<u64>,
     reserve: bool,
 ) -> Result<(), Failure> {
-    let needed = if reserve { bytes } else { bytes.saturating_mul(2) };
+    // The filled part already has its space.
+    let needed = if reserve { bytes } else { bytes.saturating_mul(2) - filled };
     let Some(dir) = path.parent() else { return Ok(()) };
     match disk.free_bytes(dir) {
         Ok(free) if free < needed => {
@@ -309,11 +327,12 @@ fn check_free(
     }
 }
 
-fn fill(disk: &dyn Disk, path: &std::path::Path, bytes: u64) -> Result<(), Failure> {
-    const PART_BYTES: u64 = 1 << 20;
-    let file = disk.open(path, OpenMode::CreateNew).map_err(Failure::of_write)?;
-    for from in (0..bytes).step_by(PART_BYTES as usize) {
-        let to = bytes.min(from + PART_BYTES);
+fn fill(disk: &dyn Disk, path: &std::path::Path, part: Range<u64>) -> Result<(), Failure> {
+    const PIECE_BYTES: u64 = 1 << 20;
+    let mode = if part.start == 0 { OpenMode::CreateNew } else { OpenMode::ReadWrite };
+    let file = disk.open(path, mode).map_err(Failure::of_write)?;
+    for from in part.clone().step_by(PIECE_BYTES as usize) {
+        let to = part.end.min(from + PIECE_BYTES);
         fill_with_zeros(&*file, from, to).map_err(Failure::of_write)?;
         file.write_behind(from, to - from).map_err(Failure::of_write)?;
     }
@@ -358,31 +377,42 @@ impl Writer {
             return Some(MaintenanceJob { disk: Arc::clone(&self.disk), work });
         }
 
-        let bytes = self.options.segment_bytes.min(self.spares.next_bytes);
-        let in_time = !self.spares.shed || self.is_half_full();
-        let spares = &mut self.spares;
-        if !self.options.preallocate || spares.filling || spares.backing_off {
+        if !self.options.preallocate || self.spares.filling || self.spares.backing_off {
             return None;
         }
-        let work = if !spares.has_reserve {
-            let path = self.options.dir.join(RESERVE_NAME);
-            Work::Fill {
-                path,
-                bytes: LOG_RESERVE_BYTES.min(self.options.segment_bytes),
-                reserve: true,
-            }
-        } else if spares.ready.is_empty()
-            && in_time
-            && let Some(left) = spares.room.and_then(|room| room.checked_sub(bytes))
-        {
-            spares.room = Some(left);
-            let path = self.options.dir.join(spare_name(&mut spares.next_number));
-            Work::Fill { path, bytes, reserve: false }
+        let work = if self.spares.has_reserve {
+            self.next_fill()?
         } else {
-            return None;
+            let path = self.options.dir.join(RESERVE_NAME);
+            let bytes = LOG_RESERVE_BYTES.min(self.options.segment_bytes);
+            Work::Fill { path, part: 0..bytes, bytes, reserve: true }
         };
-        spares.filling = true;
+        self.spares.filling = true;
         Some(MaintenanceJob { disk: Arc::clone(&self.disk), work })
+    }
+
+    /// The next step of a new spare, if one is due and the whole spare would fit.
+    fn next_fill(&mut self) -> Option<Work> {
+        let half_bytes = self.half_bytes().max(1);
+        let spares = &mut self.spares;
+        let written_bytes =
+            if spares.rotating { 0 } else { self.written_to.offset().min(half_bytes) };
+        let Range { start, end: bytes } = match &spares.ready[..] {
+            [] if spares.shed && written_bytes < half_bytes => return None,
+            [] => 0..self.options.segment_bytes.min(spares.next_bytes),
+            [only] if !only.unfilled.is_empty() => only.unfilled.clone(),
+            _ => return None,
+        };
+
+        let due_bytes = (bytes.saturating_mul(written_bytes) / half_bytes).max(1);
+        let end = due_bytes.next_multiple_of(FILL_STEP_BYTES).min(bytes);
+        let room = spares.room.filter(|room| start < end && *room >= bytes - start)?;
+        spares.room = Some(room - (end - start));
+        let path = match spares.ready.pop() {
+            Some(spare) => spare.path,
+            None => self.options.dir.join(spare_name(&mut spares.next_number)),
+        };
+        Some(Work::Fill { path, part: start..end, bytes, reserve: false })
     }
 
     /// Removes all spare segments while the log is not written to. `None` if there are none.
@@ -447,11 +477,15 @@ impl Writer {
     /// the log, to be released again later. A failed sync stops the writer.
     pub fn maintenance_done(&mut self, done: MaintenanceDone) -> Result<(), WalError> {
         match done.work {
-            Done::Fill { path, reserve } => {
+            Done::Fill { path, unfilled, reserve } => {
                 self.spares.filling = false;
                 match (&done.result, reserve) {
                     (Ok(()), true) => self.spares.has_reserve = true,
-                    (Ok(()), false) => self.spares.ready.push(Spare { path, recycled_from: 0 }),
+                    (Ok(()), false) => {
+                        // A rotation takes the last spare, so an incomplete one goes first.
+                        let at = if unfilled.is_empty() { self.spares.ready.len() } else { 0 };
+                        self.spares.ready.insert(at, Spare { path, recycled_from: 0, unfilled });
+                    }
                     (Err(_), _) => self.spares.backing_off = true,
                 }
             }
@@ -481,10 +515,14 @@ impl Writer {
         }
     }
 
-    /// How many files are ready to become segments.
+    /// How many complete spares are ready to become segments.
     #[must_use]
     pub const fn spare_segments(&self) -> usize {
-        self.spares.ready.len()
+        // At most the first one is incomplete.
+        match self.spares.ready.as_slice() {
+            [first, rest @ ..] if first.unfilled.start < first.unfilled.end => rest.len(),
+            all => all.len(),
+        }
     }
 
     /// Whether segments are being released.

@@ -886,6 +886,93 @@ fn release_gives_up_whole_segments_oldest_first_and_spares_are_used() {
     assert!(open_log(&disk).unwrap().2.ends_with(&[61, 62]));
 }
 
+/// A log whose newest segment has 16 MiB and is almost empty. Also returns its last index.
+fn log_with_large_segment(disk: &SimDisk) -> (Writer, Options, u64) {
+    let options = Options { segment_bytes: 16 << 20, ..small_options() };
+    let (mut writer, ..) = open_with(disk, &options).unwrap();
+    let last = (1..).find(|index| {
+        put_and_maintain(&mut writer, *index, 500_000);
+        writer.capacity(true) == 16 << 20
+    });
+    (writer, options, last.unwrap())
+}
+
+fn put_and_maintain(writer: &mut Writer, index: u64, bytes: usize) {
+    writer.append(RecordKind::Data, index, 0, &vec![7; bytes]);
+    // The Raft log also asks for maintenance while a group is in flight.
+    let group = writer.next_group().unwrap();
+    maintain_all(writer);
+    writer.group_done(group.run()).unwrap();
+    maintain_all(writer);
+}
+
+fn maintain_all(writer: &mut Writer) {
+    while let Some(job) = writer.maintenance() {
+        writer.maintenance_done(job.run()).unwrap();
+    }
+}
+
+fn spare_mib(disk: &SimDisk) -> u64 {
+    let spares = names(disk).into_iter().filter(|name| name.ends_with(".spare"));
+    let open = |name| disk.open(&Path::new("/log").join(name), OpenMode::Read).unwrap();
+    spares.map(|name| open(name).len().unwrap() >> 20).sum()
+}
+
+#[test]
+fn large_spare_grows_with_the_segment_while_it_would_fit() {
+    let disk = SimDisk::new(1);
+    let (mut writer, _, mut last) = log_with_large_segment(&disk);
+    let mut grow = |room_mib: u64| {
+        assert!(writer.allow_spares(Some(room_mib << 20)).is_none());
+        last += 1;
+        put_and_maintain(&mut writer, last, 1 << 20);
+        spare_mib(&disk)
+    };
+    assert_eq!(spare_mib(&disk), 4);
+    assert_eq!([12, 11, 12, 99, 99, 99, 99, 99].map(&mut grow), [4, 4, 8, 12, 12, 16, 16, 16]);
+}
+
+#[test]
+fn incomplete_spare_becomes_a_segment_that_survives_a_power_loss() {
+    let disk = SimDisk::new(1);
+    let (mut writer, options, last) = log_with_large_segment(&disk);
+    put_and_maintain(&mut writer, last + 1, 5 << 20);
+    assert_eq!((spare_mib(&disk), writer.spare_segments()), (12, 0));
+
+    put_and_maintain(&mut writer, last + 2, 11 << 20);
+    assert_eq!((writer.capacity(true), spare_mib(&disk)), (12 << 20, 16));
+    put_and_maintain(&mut writer, last + 3, 100);
+    disk.crash(CrashKind::PowerLoss);
+    disk.restart();
+    assert_eq!(open_with(&disk, &options).unwrap().2, Vec::from_iter(1..=last + 3));
+}
+
+#[test]
+fn step_of_a_spare_may_overlap_a_rotation_or_fail() {
+    let disk = SimDisk::new(1);
+    let (mut writer, options, last) = log_with_large_segment(&disk);
+    writer.append(RecordKind::Data, last + 1, 0, &vec![7; 5 << 20]);
+    writer.sync_blocking().unwrap();
+    let step = writer.maintenance().unwrap();
+    writer.append(RecordKind::Data, last + 2, 0, &vec![7; 11 << 20]);
+    writer.sync_blocking().unwrap();
+    writer.maintenance_done(step.run()).unwrap();
+    assert_eq!(spare_mib(&disk), 12);
+
+    disk.set_capacity(Some(disk.used_bytes() + (19 << 20)));
+    let step = writer.maintenance().unwrap();
+    assert!(matches!(writer.maintenance_done(step.run()), Err(WalError::DiskFull { .. })));
+    assert_eq!(spare_mib(&disk), 0);
+
+    disk.set_capacity(None);
+    writer.retry_maintenance();
+    maintain_all(&mut writer);
+    assert_eq!((spare_mib(&disk), writer.spare_segments()), (16, 1));
+    disk.crash(CrashKind::PowerLoss);
+    disk.restart();
+    assert_eq!(open_with(&disk, &options).unwrap().2, Vec::from_iter(1..=last + 2));
+}
+
 #[test]
 fn spares_are_given_up_when_nobody_writes() {
     let (disk, mut writer) = new_log(1);
@@ -900,7 +987,7 @@ fn spares_are_given_up_when_nobody_writes() {
     writer.maintenance_done(job.run()).unwrap();
     let mut next = 61;
     let segments = writer.segments();
-    while !writer.is_half_full() {
+    while writer.written_to.offset() < writer.half_bytes() {
         assert!(writer.maintenance().is_none(), "there is time");
         put_and_sync(&mut writer, next..=next);
         next += 1;

@@ -480,10 +480,9 @@ impl Writer {
         }
     }
 
-    /// Whether it is time to have the next segment ready.
-    pub(super) fn is_half_full(&self) -> bool {
-        let file_bytes = self.newest_file_bytes();
-        2 * self.written_to.offset() >= file_bytes.min(self.options.segment_bytes)
+    /// The offset in the newest segment at which the next one should be ready.
+    pub(super) fn half_bytes(&self) -> u64 {
+        self.newest_file_bytes().min(self.options.segment_bytes).div_ceil(2)
     }
 
     /// Plans the switch to a new segment.
@@ -530,6 +529,7 @@ impl Writer {
             State::Stopped { .. } => {}
             State::Idle | State::DiskFull(_) => panic!("a group that is not in flight is done"),
         }
+        self.spares.group_is_done();
         if done.reserve_used {
             self.spares.reserve_is_gone();
         }
