@@ -137,8 +137,9 @@ pub struct Client {
     pub lingering: Option<Nanos>,
     /// The limit on its socket's receive queue. `None` if the kernel chooses the size.
     pub queue_limit: Option<usize>,
-    /// The bytes that it has received. Each sweep halves this number.
+    /// The bytes that it has received. This number is halved every second.
     pub recent_bytes: usize,
+    pub halved_at: Nanos,
     /// The connection's input memory, as counted in the loop's total.
     pub counted_input: usize,
     /// The connection's output memory, as counted in the loop's total.
@@ -165,6 +166,7 @@ impl Client {
             lingering: None,
             queue_limit: None,
             recent_bytes: 0,
+            halved_at: now,
             counted_input: 0,
             counted_output: 0,
             counted_buffers: 0,

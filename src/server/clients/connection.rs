@@ -665,6 +665,11 @@ impl Connection {
         self.input.note_pause(now);
     }
 
+    /// Gives the incomplete request `ns` more time.
+    pub fn excuse_delay(&mut self, now: Nanos, ns: u64) {
+        self.input.excuse_delay(now, ns);
+    }
+
     /// Ends the connection if the client has not sent or read for too long. Frees the spare memory
     /// of an idle connection.
     pub fn check_time(&mut self, now: Nanos, timeouts: Timeouts) -> Patience {

@@ -154,6 +154,13 @@ impl Input {
         self.paused_at = now;
     }
 
+    /// Moves the start of the incomplete request's timeout forward by `ns`, but not beyond `now`.
+    pub fn excuse_delay(&mut self, now: Nanos, ns: u64) {
+        if let Some(since) = self.partial_since {
+            self.paused_at = since.max(self.paused_at).plus(ns).min(now);
+        }
+    }
+
     /// Whether an incomplete request takes too long, or has stopped arriving since `received_at`.
     pub fn is_slow(&self, now: Nanos, received_at: Nanos, timeouts: Timeouts) -> bool {
         let Some(since) = self.partial_since else { return false };

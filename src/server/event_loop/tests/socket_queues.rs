@@ -164,24 +164,24 @@ fn kernel_takes_the_last_replies_of_a_stopping_node_if_they_fit() {
 
 #[test]
 fn frame_timeout_spares_a_client_that_its_small_queue_slows() {
-    let times_out = |bytes_per_s| {
+    let times_out = |(kib, seconds): (usize, u32)| {
         let clock = sim::SimClock::new();
         let (mut loop_, _heap) = charged(&clock, 128);
         let (mut client, _) = connect(&mut loop_, &clock);
         let it = &mut loop_.it;
         it.cx.limits.timeouts.frame = 3_000_000_000;
-        for part in put_frame(400).chunks(bytes_per_s).take(20) {
+        for part in put_frame(400).chunks(kib << 10).take(20) {
             let read = it.cx.counters.bytes_in + part.len() as u64;
             client.write_all(part).unwrap();
             turn_until(it, &clock, |it| it.cx.counters.bytes_in == read);
-            sweep(it, &clock);
+            (0..seconds).for_each(|_| sweep(it, &clock));
             if it.cx.counters.timeouts > 0 {
                 return true;
             }
         }
         false
     };
-    assert_eq!([12 << 10, 4 << 10].map(times_out), [false, true]);
+    assert_eq!([(12, 1), (4, 1), (16, 3)].map(times_out), [false, true, true]);
 }
 
 /// Guarantee: M16
