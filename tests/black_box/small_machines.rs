@@ -225,7 +225,11 @@ fn volume_in_memory_counts_as_memory() {
     let wrap = disk.wrap();
     let wrap = Vec::from_iter(wrap.iter().map(String::as_str));
     let daemon = Daemon::start_under(&wrap, disk.at(), &["--memory", "256MiB"]);
-    rewrite(&daemon, 250, || assert!(2_048 * MIB - disk.free() < 150 * MIB));
+    rewrite(&daemon, 250, || {
+        assert!(2_048 * MIB - disk.free() < 150 * MIB);
+        // Without a pace, a fast machine fills this volume before the history can be compacted.
+        testkit::let_time_pass(std::time::Duration::from_millis(50));
+    });
     assert!(metric(&daemon, "beachd_disk_free_bytes") < (150 * MIB) as f64);
 }
 

@@ -38,7 +38,7 @@
 //! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the
 //! marks begin again, and versions live longer by this.
 
-use super::history_budget::Budget;
+use super::history_budget::{Budget, CROWDED_MEASURE_EVERY_NS};
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::raft::peers::Peers;
@@ -54,7 +54,7 @@ const STEPS: u64 = 60;
 const MARK_NS_MIN: u64 = 10_000_000_000;
 /// Most marks. There can be more than [`STEPS`] after the time of the history was changed.
 const MAX_MARKS: usize = 256;
-/// The shortest time between two proposals.
+/// The shortest time between two proposals, unless the history is about to fill the disk.
 const RETRY_NS: u64 = 1_000_000_000;
 /// If the history has fewer sequence numbers, [`History::shorten`] keeps only the last second.
 const SHORTEST: u64 = 1_024;
@@ -219,6 +219,7 @@ impl History {
         if !leads || space.log_is_full() || now < self.next_try {
             return None;
         }
+        let mut pause_ns = RETRY_NS;
         let next = match floor {
             None => self.is_awaited(core).then_some(SequenceNumber::ZERO),
             Some(_) if is_short => self.due(now, keep_ns, true).map(|next| next.min(early_limit)),
@@ -226,12 +227,15 @@ impl History {
                 let aged = self.due(now, keep_ns, false);
                 let old = aged.map(|aged| aged.min(self.budget.floor(core, space, now)));
                 let crowding = self.small_disk.floor_for_room(core, space, now);
+                if crowding > old {
+                    pause_ns = CROWDED_MEASURE_EVERY_NS;
+                }
                 old.max(crowding).filter(|next| *next > floor)
             }
             Some(_) => self.due(now, keep_ns, false),
         };
         let next = next.filter(|_| peers.lacks(core, FEATURE_HISTORY).is_none())?;
-        self.next_try = now.plus(RETRY_NS);
+        self.next_try = now.plus(pause_ns);
         // The apply step would round a number inside a batch down, and free too little.
         Some(WriteBatch::floor(core.replicated.timeline().whole_after(next)))
     }

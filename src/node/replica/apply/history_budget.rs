@@ -19,7 +19,7 @@ const MEASURE_EVERY_NS: u64 = 30_000_000_000;
 /// The same on a full disk.
 const FULL_MEASURE_EVERY_NS: u64 = 1_000_000_000;
 /// The same while the history may exceed the free space.
-const CROWDED_MEASURE_EVERY_NS: u64 = 250_000_000;
+pub(super) const CROWDED_MEASURE_EVERY_NS: u64 = 250_000_000;
 /// The history takes one of this many parts of the free space. Its rewrite needs the other one.
 const ROOM_SHARE: u64 = 2;
 /// A full node keeps a history that is smaller than one of this many parts of its reserve.
