@@ -7,6 +7,7 @@ use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_SCAN_ENTRIES;
 use beachdb_base::txn::{OpResult, Txn, TxnOp};
 use beachdb_env::Lane;
+use beachdb_raft::LogView;
 use beachdb_raft::message::Body;
 
 /// Anything less than this is low. It is more than the log can give up.
@@ -316,6 +317,27 @@ fn last_write_may_be_the_delete_that_frees_the_disk() {
         let present = cluster.ask(node, Request::Get { key: b"first", snapshot });
         assert!(matches!(present, Response::Value { .. }), "{present:?}");
     }
+}
+
+#[test]
+fn idle_leader_of_a_crowded_disk_stops_proposing_floors() {
+    let (mut cluster, node) = Cluster::with_leader(1, |config| {
+        config.history_ns = beachdb_base::limits::AUTO_HISTORY_NS;
+        config.memtable_bytes = 64 << 10;
+        config.segment_bytes = 64 << 10;
+        config.reserve_bytes = 512 << 10;
+    });
+    (0..100).for_each(|n| cluster.put(node, &format!("key-{n}"), &"x".repeat(8_000)));
+    let mut by_range = WriteBatch::new();
+    by_range.delete_range(b"key-", b"key.").unwrap();
+    cluster.send_batch(node, &by_range);
+    cluster.shrink_disk(node, 1 << 20);
+    cluster.pass(10_000);
+
+    let last = cluster.node(node).log().last().0;
+    assert_eq!(cluster.node(node).history_floor(), Some(cluster.node(node).last_seq()));
+    cluster.pass(10_000);
+    assert_eq!(cluster.node(node).log().last().0, last);
 }
 
 /// A leader that has flushed all it has, and keeps log for a slow follower.

@@ -50,7 +50,7 @@ use std::collections::VecDeque;
 
 /// The floor rises at most this often within the time of the history.
 const STEPS: u64 = 60;
-/// The shortest time between two marks, and so between two floors.
+/// The shortest time between two marks.
 const MARK_NS_MIN: u64 = 10_000_000_000;
 /// Most marks. There can be more than [`STEPS`] after the time of the history was changed.
 const MAX_MARKS: usize = 256;
@@ -226,7 +226,9 @@ impl History {
             Some(floor) if is_auto => {
                 let aged = self.due(now, keep_ns, false);
                 let old = aged.map(|aged| aged.min(self.budget.floor(core, space, now)));
+                // Apply raises no floor beyond the last write, so a higher one would stay due.
                 let crowding = self.small_disk.floor_for_room(core, space, now);
+                let crowding = crowding.min(Some(core.machine.last_seq()));
                 if crowding > old {
                     pause_ns = CROWDED_MEASURE_EVERY_NS;
                 }
