@@ -17,8 +17,8 @@
 //! with few writes therefore stays small.
 //!
 //! Filling a large spare at once would delay the log's syncs. A spare therefore grows in steps
-//! while the newest segment fills, and is complete when that segment is half full. Between two
-//! steps, an incomplete spare can become a shorter segment. A failed step removes the spare.
+//! until the newest segment is half full, unless there is a recycled spare or room is short.
+//! Between two steps, it can become a shorter segment. A failed step removes the spare.
 //!
 //! A released segment is recycled only while there are fewer than
 //! [`Options::max_spares`](crate::Options::max_spares) spares. A recycled file keeps its old data
@@ -55,7 +55,7 @@ const FILL_STEP_BYTES: u64 = 4 << 20;
 pub(super) struct Spare {
     pub path: PathBuf,
     pub recycled_from: u64,
-    /// The part of a new spare that the file does not have yet.
+    /// The bytes that still need zeros. The range is empty if the spare is complete.
     unfilled: Range<u64>,
 }
 

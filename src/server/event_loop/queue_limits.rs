@@ -30,7 +30,7 @@ const USUAL_QUEUE_BYTES: usize = 128 << 10;
 /// A connection with this many [`Client::recent_bytes`] is busy. A client with the smallest queue
 /// reaches it if its round trips take less than 250 ms.
 const BUSY_BYTES: usize = 32 << 10;
-/// How often that count is halved.
+/// How often [`Client::recent_bytes`] is halved.
 const HALF_LIFE_NS: u64 = 1_000_000_000;
 
 /// The size with which the queues begin. `None` leaves all sizes to the kernel.
@@ -63,13 +63,14 @@ pub(super) fn widen_if_busy(cx: &Context, clients: &mut Clients, key: ClientKey)
 /// Part of each sweep. A wide queue grows after others have closed.
 pub(super) fn sweep(cx: &Context, clients: &mut Clients, key: ClientKey) {
     let Client { queue_limit, recent_bytes, halved_at, connection, .. } = &mut clients[key];
-    if cx.now.since(*halved_at) < HALF_LIFE_NS {
+    let period_ns = cx.now.since(*halved_at);
+    if period_ns < HALF_LIFE_NS {
         return;
     }
 
     // A small queue may delay the client's request, so the frame timeout ignores this period.
     if queue_limit.is_some_and(|it| it < USUAL_QUEUE_BYTES) && *recent_bytes >= BUSY_BYTES / 2 {
-        connection.excuse_delay(cx.now, HALF_LIFE_NS);
+        connection.excuse_delay(cx.now, period_ns);
     }
     (*recent_bytes, *halved_at) = (*recent_bytes / 2, cx.now);
 
