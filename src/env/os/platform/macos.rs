@@ -33,7 +33,7 @@ pub fn begin_with_queues(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()>
     Ok(())
 }
 
-/// Returns `None`, for the same reason.
+/// Returns `None`, because macOS does not charge a process for these queues.
 pub fn queued_bytes(_socket: BorrowedFd<'_>) -> Option<usize> {
     None
 }

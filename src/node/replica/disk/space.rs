@@ -16,7 +16,7 @@
 //!
 //! While space is low, applied entries are flushed every second, because deletes free nothing
 //! before their flush. The log also prepares no spare segments. Flushes and compactions can use
-//! that space. That of complete spares counts as part of the reserve until the log takes it again.
+//! that space. The space of a complete spare counts as reserve until the log takes it again.
 //!
 //! A node whose live data fits recovers from these states automatically. It drops its
 //! [`history`](crate::replica::apply::history) and releases its

@@ -37,7 +37,7 @@ fn connect(loop_: &mut Assembled, clock: &sim::SimClock) -> (Client, ClientKey) 
     (client, loop_.it.clients.keys().into_iter().find(|key| !known.contains(key)).unwrap())
 }
 
-/// Sends until the kernel takes no more.
+/// Sends until a write would block.
 fn flood(client: &mut Client) {
     client.set_nonblocking(true).unwrap();
     let pings = encoded(Request::Ping, 2..10_000);
