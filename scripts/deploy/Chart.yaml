@@ -4,7 +4,7 @@ name: beachdb
 description: A replicated key-value database that also serves etcd's API
 type: application
 # Both versions are that of Cargo.toml, and a test checks that.
-version: 0.5.0
-appVersion: 0.5.0
+version: 0.6.0-dev
+appVersion: 0.6.0-dev
 # Node numbers begin at 1, and come from the pods' ordinals.
 kubeVersion: ">=1.31.0-0"

@@ -32,8 +32,10 @@ const THIRD: &str = "3e393a033fe88c973292d58e0d1ffcfcd2effc90";
 const FOURTH: &str = "26fc368bdb1e7403d640232a5290592c6e88667c";
 /// Version 0.4.0.
 const FIFTH: &str = "75d14072d97bee81714568159f21ef458639cee1";
+/// Version 0.5.0.
+const SIXTH: &str = "8cbce7e31a7c6ae245c87f55bdc971090325e198";
 /// The release with which CI compares this build.
-pub const LAST: &str = FIFTH;
+pub const LAST: &str = SIXTH;
 
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is in `tests`")
@@ -88,7 +90,7 @@ pub fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     cargo.arg("--config").arg(format!("build.build-dir={:?}", repository().join("target")));
     cargo.args(["--config", "profile.dev.opt-level=0", "--config", "profile.dev.debug=false"]);
     cargo.args(["--config", "profile.dev.package.crc32c.opt-level=1"]);
-    if [THIRD, FOURTH, FIFTH].contains(&commit) {
+    if [THIRD, FOURTH, FIFTH, SIXTH].contains(&commit) {
         // Their manifests optimize these crates, which triples the time to compile them.
         for name in ["base", "engine", "env", "node", "proto", "raft", "raft-log", "sstable", "wal"]
         {
@@ -116,8 +118,8 @@ fn upgrade_from_6bc37d9() {
     // New features must not be used, because they prevent a downgrade.
     let habits = Habits { old: true, ..Habits::default() };
     upgrade_under_load(FIRST, habits, |cluster, load, old| {
-        roll(cluster, old, |cluster, downgraded| {
-            if let Some(node) = downgraded {
+        roll(cluster, old, |cluster, only_old| {
+            if let Some(node) = only_old {
                 assert_split_is_refused(&cluster.endpoints(), node);
             }
             load.goes_on();
@@ -128,7 +130,7 @@ fn upgrade_from_6bc37d9() {
 #[test]
 #[ignore = "it builds beachd of an earlier commit"]
 fn upgrade_from_older_releases() {
-    for commit in [SECOND, THIRD, FOURTH] {
+    for commit in [SECOND, THIRD, FOURTH, FIFTH] {
         upgrade_under_load(commit, Habits::default(), |cluster, load, old| {
             roll(cluster, old, |_, _| load.goes_on());
         });
@@ -164,21 +166,27 @@ fn followers_first(cluster: &Cluster) -> Vec<u64> {
     (1..=3).filter(|node| *node != leader).chain([leader]).collect()
 }
 
-/// Upgrades three nodes one by one, downgrades one, and upgrades it again. `check` runs between the
-/// steps, and gets the node that the last step has downgraded.
+/// Upgrades three nodes one by one. Before the last one, it downgrades another and upgrades it
+/// again. `check` runs between the steps, and gets the last old node while a new one leads.
 pub fn roll(cluster: &mut Cluster, old: &Path, check: impl Fn(&Cluster, Option<u64>)) {
-    for node in followers_first(cluster) {
+    let [first, second, last] = followers_first(cluster)[..] else { panic!("three nodes") };
+    for node in [first, second] {
         restart(cluster, node, None);
         check(cluster, None);
     }
+    crate::faults::move_leader(cluster, second);
+    check(cluster, Some(last));
 
-    // One goes back, and leads the new ones for a while.
-    let back = cluster.follower();
-    restart(cluster, back, Some(old.to_owned()));
-    check(cluster, Some(back));
-    crate::faults::move_leader(cluster, back);
+    // One goes back, and leads for a while.
+    restart(cluster, first, Some(old.to_owned()));
     check(cluster, None);
-    restart(cluster, back, None);
+    crate::faults::move_leader(cluster, first);
+    check(cluster, None);
+
+    for node in [last, first] {
+        restart(cluster, node, None);
+        check(cluster, None);
+    }
 }
 
 /// Starts three nodes of `commit` under load. `upgrade` gets their program, and must replace it.

@@ -1,6 +1,6 @@
 //! A rolling upgrade under etcd's Go client, from each release with etcd's API.
 
-use super::{FIFTH, FOURTH, SECOND, THIRD, build, followers_first, restart};
+use super::{FIFTH, FOURTH, SECOND, SIXTH, THIRD, build, followers_first, restart};
 use crate::load::Stop;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -91,6 +91,12 @@ fn etcd_clients_survive_from_26fc368b() {
 #[ignore = "it builds beachd of an earlier commit"]
 fn etcd_clients_survive_from_75d14072() {
     upgrade_under_etcdctl(FIFTH);
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit"]
+fn etcd_clients_survive_from_8cbce7e3() {
+    upgrade_under_etcdctl(SIXTH);
 }
 
 fn upgrade_under_etcdctl(commit: &str) {
