@@ -4,6 +4,7 @@
 //! [`Home`](super::home::Home). A client moves to a different cluster only after a complete round,
 //! by the rules of [`Round::successor`].
 
+mod moved;
 mod round;
 
 use super::call::Attempt;
@@ -74,9 +75,10 @@ impl<D: Driver> Caller<D> {
     pub async fn search(&mut self, subject: Subject, deadline: Nanos) -> Result<(), Attempt> {
         let begun = self.now();
         let mut round = Round::new(self.route.round());
+        let mut neighbors = self.neighbors();
         while let Some((endpoint, untried)) = round.next_endpoint() {
             // Each endpoint gets a share of the time, so a silent one cannot use it all.
-            let until = self.share(deadline, untried);
+            let until = self.share(deadline, untried + usize::from(neighbors.is_some()));
             self.route.asking(&endpoint);
             if let Some(connection) =
                 self.try_endpoint(&mut round, &endpoint, subject, until).await?
@@ -93,6 +95,9 @@ impl<D: Driver> Caller<D> {
             }
             if self.is_overdue(deadline) {
                 break;
+            }
+            if let Some(neighbors) = neighbors.take_if(|_| untried == 1) {
+                round.extend(self.ask_neighbors(neighbors, deadline).await);
             }
         }
 
@@ -259,7 +264,7 @@ impl<D: Driver> Caller<D> {
     ) -> Result<(), Broken> {
         connection.log_in(&self.options, deadline).await?;
         match &mut self.binding {
-            Some(binding) => binding.fetch_map(connection, deadline).await,
+            Some(binding) => binding.fetch_map(connection, &self.home, deadline).await,
             None => Ok(()),
         }
     }

@@ -5,6 +5,7 @@ use super::lineage::{Lineage, Relation, replaced};
 use super::{Caller, Driver};
 use crate::{Client, ClientError, Effect, ErrorCode, ErrorReply, locked};
 use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_base::region::RegionMap;
 use beachdb_base::{ClusterUid, RegionId};
 use beachdb_proto::internal::{ClusterIdentity, named_leader};
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ struct State {
     lineage: Lineage,
     /// The most recent endpoint is last.
     endpoints: BTreeMap<RegionId, Vec<String>>,
+    /// What new connections have reported about the regions.
+    map: RegionMap,
     keepers: Vec<Weak<Tenures>>,
     is_pinned: bool,
     /// The cluster has served a request, named its leader, or answered at two endpoints.
@@ -77,6 +80,23 @@ impl Home {
 
     pub(crate) fn endpoints(&self, region: RegionId) -> Vec<String> {
         locked(&self.0).endpoints.get(&region).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn learn(&self, map: &RegionMap) {
+        locked(&self.0).map.extend(map.iter());
+    }
+
+    /// The addresses of all regions but `own`. Those that have answered come first.
+    pub(crate) fn neighbors(&self, own: RegionId) -> Vec<String> {
+        let state = locked(&self.0);
+        let answered = state.endpoints.iter().filter(|(id, _)| **id != own);
+        let mut all: Vec<String> = answered.flat_map(|(_, at)| at.iter().rev().cloned()).collect();
+        for address in state.map.iter().filter(|it| it.id != own).flat_map(|it| &it.addresses) {
+            if !all.contains(address) {
+                all.push(address.clone());
+            }
+        }
+        all
     }
 
     /// Compares the cluster at `endpoint` with this one, and records the endpoint if they are the

@@ -2,6 +2,7 @@
 
 use crate::core::Wire;
 use crate::core::connection::{Broken, Connection};
+use crate::core::home::Home;
 use beachdb_base::region::RegionMap;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_proto::{ErrorCode, HelloReply, RegionsReply, Request, Response};
@@ -47,6 +48,7 @@ impl Binding {
     pub async fn fetch_map(
         &mut self,
         connection: &mut Connection<impl Wire>,
+        home: &Home,
         deadline: Nanos,
     ) -> Result<(), Broken> {
         if connection.hello().region().is_none() {
@@ -54,7 +56,8 @@ impl Binding {
         }
         match connection.ask(&Request::Regions, deadline).await? {
             Response::Regions(json) => {
-                self.news = RegionsReply::from_json(&json).map(|reply| reply.map)
+                self.news = RegionsReply::from_json(&json).map(|reply| reply.map);
+                self.news.iter().for_each(|map| home.learn(map));
             }
             // Each request with a key gets this error, too, and reports it.
             Response::Error(error) if error.code == ErrorCode::Unauthenticated => {}
