@@ -111,12 +111,23 @@ impl Token {
 pub enum SlowSalt {
     /// Argon2id. The first bytes of the salt mark the verifier.
     Argon2([u8; SALT_BYTES]),
-    /// bcrypt with this cost. Only passwords that were set in etcd use it.
+    /// bcrypt with this cost. etcd can check such a password, too.
     Bcrypt(u8, [u8; SALT_BYTES]),
 }
 
 impl SlowSalt {
     const MARK: &[u8] = b"argon2";
+
+    /// etcd's default.
+    const BCRYPT_COST: u8 = 10;
+    /// bcrypt ignores the rest of a longer password.
+    pub const BCRYPT_PASSWORD_BYTES: usize = 72;
+
+    /// A new salt for bcrypt.
+    #[must_use]
+    pub const fn for_bcrypt(random: u128) -> Self {
+        Self::Bcrypt(Self::BCRYPT_COST, random.to_be_bytes())
+    }
 
     /// A new salt for Argon2id, with 80 of these random bits.
     #[must_use]
@@ -202,6 +213,17 @@ pub struct User {
     pub certificate: Option<String>,
     /// The user's rights for the keys with each prefix. The rights of all matching prefixes add up.
     pub grants: BTreeMap<Vec<u8>, Rights>,
+}
+
+impl User {
+    /// Whether etcd could check this user's login: a bcrypt hash, or else the common name.
+    #[must_use]
+    pub fn can_log_in_to_etcd(&self) -> bool {
+        match self.token {
+            Some(verifier) => verifier.bcrypt().is_some(),
+            None => self.certificate == Some(common_name_mark(&self.name)),
+        }
+    }
 }
 
 /// A change of users or their permissions.

@@ -62,6 +62,31 @@ pub(crate) const FLAG_NEW_HISTORY: u8 = 0x20;
 const FLAG_TIMELINE: u8 = 0x40;
 /// Flag of a no-op: from this entry on, a user may have many login tokens.
 const FLAG_MANY_LOGINS: u8 = 0x80;
+/// Flags of a no-op: it is followed by the features whose rules begin with it.
+const FLAGS_RULES: u8 = 0xa0;
+/// The same for a creation with a timeline.
+const FLAGS_CREATION_RULES: u8 = FLAGS_RULES | FLAG_CREATION | FLAG_TIMELINE;
+/// Flag of a transaction: it is followed by the name of its user, and by the length of that name.
+const FLAG_LEASE_USER: u8 = 0x04;
+/// Flag of a batch with range deletes: a small range gets a tombstone for each of its keys.
+const FLAG_TOMBSTONES: u8 = 0x08;
+
+/// For each range delete of a batch, in order: the keys that get tombstones in its place, or `None`
+/// if it stays a range delete.
+pub type Tombstones = [Option<Vec<bytes::Bytes>>];
+
+/// A valid batch with the [mark for tombstones](BatchRef::wants_tombstones) set or cleared. A batch
+/// without range deletes is never marked.
+#[must_use]
+pub fn with_tombstones(batch: &bytes::Bytes, is_marked: bool) -> bytes::Bytes {
+    let flags = batch[1];
+    if flags & FLAG_RANGE_DELETES == 0 || (flags & FLAG_TOMBSTONES != 0) == is_marked {
+        return batch.clone();
+    }
+    let mut changed = batch.to_vec();
+    changed[1] ^= FLAG_TOMBSTONES;
+    changed.into()
+}
 /// Keys with this prefix hold replicated internal state (sessions, membership); user requests
 /// cannot name them.
 pub const RESERVED_KEY_PREFIX: &[u8] = b"\x00beach\x00";
@@ -405,6 +430,23 @@ impl WriteBatch {
         batch
     }
 
+    /// The batch after which the apply step follows the rules of these features.
+    #[must_use]
+    pub fn rules(features: u64) -> Self {
+        let mut batch = Self::no_op();
+        batch.bytes[1] = FLAGS_RULES;
+        batch.bytes.extend(features.to_be_bytes());
+        batch
+    }
+
+    /// A creation with a timeline, which also begins these [rules](Self::rules).
+    #[must_use]
+    pub fn creation_with_rules(features: u64) -> Self {
+        let mut batch = Self::rules(features);
+        batch.bytes[1] = FLAGS_CREATION_RULES;
+        batch
+    }
+
     /// The batch that records the time of a sequence number.
     #[doc(hidden)]
     #[must_use]
@@ -413,6 +455,19 @@ impl WriteBatch {
         batch.bytes[1] = FLAG_TIMELINE;
         batch.bytes.extend(mark.encode());
         batch
+    }
+
+    /// Completes the batch of a transaction with its [user](BatchRef::lease_user).
+    pub fn set_lease_user(&mut self, name: &str) -> Result<(), BatchError> {
+        assert_eq!(self.bytes[BATCH_HEADER_BYTES], kind::TXN);
+        let bytes = self.bytes.len() + name.len() + 1;
+        if bytes > MAX_BATCH_BYTES {
+            return Err(BatchError::TooLarge { ops: 1, bytes: bytes as u64 });
+        }
+        self.bytes[1] |= FLAG_LEASE_USER;
+        self.bytes.extend(name.as_bytes());
+        self.bytes.push(u8::try_from(name.len()).expect("a name has at most 64 bytes"));
+        Ok(())
     }
 
     /// The batch that begins a client's session.

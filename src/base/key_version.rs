@@ -1,9 +1,13 @@
 //! [`KeyVersion`]: how often a key was put since it was last deleted, and by which operations.
 //!
-//! A value that a plain write has set is stored as it is, and has version 1. Only a transaction
-//! continues the versions of a key. It stores a header before the value, and the kind of the entry
-//! is [`Versioned`](crate::internal_key::ValueKind::Versioned). Layout: `proto-spec/sstable.md`,
-//! *Versioned puts*.
+//! A transaction reads the key, and adds 1 to its version. A plain put reads nothing, so its
+//! version is its own sequence number. No version exceeds the sequence number of its put. A plain
+//! put therefore raises the version, and a compare with any earlier one fails.
+//!
+//! Both store a header before the value, and the kind of the entry is
+//! [`Versioned`](crate::internal_key::ValueKind::Versioned). A value without a header has version
+//! 1: a row, a key of an embedded `Db`, or a plain put from before this rule began. Layout:
+//! `proto-spec/sstable.md`, *Versioned puts*.
 //!
 //! The *position* orders the changes of one transaction for watches. It is 0 for all of them if the
 //! transaction changes its keys in ascending order. A tombstone stores a position other than 0 in
@@ -21,7 +25,8 @@ pub const MAX_HEADER_BYTES: usize = 1 + 4 * varint::MAX_VARINT_BYTES;
 /// A key's version, its lease, and the sequence numbers of its creation and its last put.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyVersion {
-    /// The number of puts since the key was last deleted; from 1.
+    /// The number of puts since the key was last deleted; from 1. A plain put skips to its own
+    /// sequence number.
     pub version: u64,
     /// The sequence number of the first of these puts.
     pub created: SequenceNumber,
@@ -32,7 +37,20 @@ pub struct KeyVersion {
 }
 
 impl KeyVersion {
-    /// The version after a plain put, or after the first put of a key.
+    /// The version after a plain put.
+    #[must_use]
+    pub const fn plain(seq: SequenceNumber) -> Self {
+        Self { version: seq.0, ..Self::first(seq) }
+    }
+
+    /// Whether a plain put has set this version. A transaction that creates a key gives it version
+    /// 1, and any other one keeps the earlier creation.
+    #[must_use]
+    pub fn is_plain(self) -> bool {
+        self.version > 1 && self.created == self.modified
+    }
+
+    /// The version of a key that a transaction has created, or that is stored without a header.
     #[must_use]
     pub const fn first(seq: SequenceNumber) -> Self {
         Self { version: 1, created: seq, modified: seq, lease: LeaseId::ZERO }
@@ -162,6 +180,23 @@ mod tests {
             assert_eq!(KeyVersion::decode(trailer, &bytes), Some((version, &b"value"[..])));
             assert_eq!(header_len(trailer, &bytes), bytes.len() - 5);
             assert!(bytes.len() - 5 <= MAX_HEADER_BYTES);
+        }
+    }
+
+    #[test]
+    fn plain_put_exceeds_every_earlier_version() {
+        for puts in 0..1_u32 << 8 {
+            let mut last: Option<KeyVersion> = None;
+            for seq in (2..10).map(SequenceNumber) {
+                let is_plain = puts >> (seq.0 - 2) & 1 == 1;
+                let next = match is_plain {
+                    true => KeyVersion::plain(seq),
+                    false => KeyVersion::next(last, seq, LeaseId::ZERO),
+                };
+                assert!(last.is_none_or(|last| last.version < next.version), "{last:?} {next:?}");
+                assert_eq!(next.is_plain(), is_plain);
+                last = Some(next);
+            }
         }
     }
 

@@ -7,6 +7,7 @@
 mod clients;
 mod directories;
 mod etcd_flags;
+mod logins;
 mod network;
 mod pauses;
 mod splits;
@@ -83,6 +84,7 @@ const RULES: &[Rule] = &[
     Rule::Several(lag),
     Rule::Node(writers),
     Rule::Node(low_disk),
+    Rule::Node(history_cut),
     Rule::Several(certificates),
     Rule::Several(one_machine),
     Rule::Cluster(even_voters),
@@ -100,6 +102,7 @@ const RULES: &[Rule] = &[
     Rule::Several(silent_learners),
     Rule::Several(planned_members),
     Rule::Cluster(states::revisions_ahead),
+    Rule::Cluster(logins::locked_out_of_etcd),
 ];
 
 /// Everything that is found, worst first.
@@ -699,6 +702,22 @@ fn low_disk(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
             .seen(format!("{} free; {waits} of obsolete tables wait to be deleted", size(free)))
             .todo(format!("enlarge the disk, or delete {what_else}. The node refuses puts before the disk is full")),
     )
+}
+
+fn history_cut(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let cut = answer.status.history_cut.as_ref()?;
+    let (cause, todo) = match cut.reason.as_str() {
+        "range_deletes" => (
+            "it held too many large range deletes",
+            "stop the program that deletes the ranges, or let each delete have at most 1,000 keys",
+        ),
+        _ => ("disk space was short", "enlarge the disk, or delete data"),
+    };
+    let what = format!("node {node} has cut the history early, because {cause}");
+    let ago = time(cut.ago_ms.saturating_mul(1_000_000));
+    let seen = format!("{ago} ago, it dropped the versions before {}", grouped(cut.before_seq));
+    let todo = format!("{todo}. Only a backup has the dropped versions");
+    Some(finding("history_cut", Level::Soon, &[node], what).seen(seen).todo(todo))
 }
 
 /// Certificates that have expired, or expire soon.

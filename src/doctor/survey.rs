@@ -2,13 +2,14 @@
 
 use crate::rules::states::is_out_of_service;
 use beachdb_base::trace::Stage;
-use beachdb_proto::documents::{Clients, Document, Member, Members, Stats, Status};
+use beachdb_proto::documents::{Clients, Document, Member, Members, Stats, Status, Users};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Requests that only look at a node.
-const OF_TOOLS: [&str; 7] = ["HELLO", "PING", "STATUS", "STATS", "MEMBERS", "MONITOR", "TRACE"];
+const OF_TOOLS: [&str; 8] =
+    ["HELLO", "PING", "STATUS", "STATS", "MEMBERS", "USERS", "MONITOR", "TRACE"];
 
 /// What a node said, or why it did not.
 #[derive(Clone, Debug)]
@@ -32,6 +33,9 @@ pub struct Answer {
     pub members: Document<Members>,
     /// TRACE of the clients; `None` if it was not requested, or the user is no admin.
     pub clients: Option<Document<Clients>>,
+    /// USERS; `None` if it was not requested, or the user is no admin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users: Option<Document<Users>>,
     /// Why the node has refused the login or the expected cluster. It has then answered without
     /// them.
     pub refusal: Option<String>,

@@ -174,6 +174,7 @@ impl BulkLoad {
             horizon: oldest_readable,
             row_horizon: last_seq,
             deletes: Arc::default(),
+            owned: None,
             numbers: next_file..MAX_FILE_NUMBER,
             table_bytes: options.compaction.table_bytes.max(1),
             spare_bytes: options.compaction.table_bytes,

@@ -8,6 +8,7 @@ use crate::history::History;
 use crate::jobs::{Jobs, Written};
 use crate::memtables::Memtables;
 use crate::options::TableFormat;
+use crate::owned_keys::OwnedKeys;
 use crate::range_delete::LiveRangeDeletes;
 use crate::stats::Counters;
 use crate::table_dir::TableDir;
@@ -34,6 +35,7 @@ pub(crate) struct Context {
     pub versions: Versions,
     pub history: History,
     pub range_deletes: LiveRangeDeletes,
+    pub owned: OwnedKeys,
     pub unused: UnusedFiles,
     pub counters: Counters,
     /// The reason to refuse writes, such as a full disk.
@@ -52,6 +54,7 @@ impl Context {
             memtables: Memtables::new(versions.durable(), options.memtable_bytes),
             history: History::default(),
             range_deletes: LiveRangeDeletes::new(versions.durable(), false),
+            owned: OwnedKeys::default(),
             unused: UnusedFiles::default(),
             counters: Counters::default(),
             read_only: None,
@@ -77,6 +80,11 @@ impl Context {
             return durable.last_seq;
         }
         self.history.horizon(durable.last_seq, durable)
+    }
+
+    /// The only keys that compactions keep; `None`: all.
+    pub fn durably_owned(&self) -> Option<&OwnedKeys> {
+        self.owned.is_durable(self.versions.durable()).then_some(&self.owned)
     }
 
     /// The horizon of the rows under the reserved prefix, which have no history.

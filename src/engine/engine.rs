@@ -16,6 +16,7 @@ use crate::compaction::Compaction;
 use crate::context::Context;
 use crate::flush::Flush;
 use crate::jobs::Output;
+use crate::owned_keys::OwnedKeys;
 use crate::reads::{Reads, read_internal_rows};
 use crate::snapshot::{Incoming, Outgoing, UnflushedSnapshot};
 use crate::usage::UsageJob;
@@ -29,6 +30,7 @@ use crate::{
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::change::ChangesOf;
 use beachdb_base::limits::MAX_RANGE_DELETES;
+use beachdb_base::region::KeyRange;
 use beachdb_base::txn::{Change as TxnChange, DeletedRange};
 use beachdb_base::usage::{Space, UsageCursor};
 use beachdb_base::{InternalOp, LogIndex, Nanos, SequenceNumber, Term};
@@ -120,6 +122,12 @@ impl Engine {
     pub const fn number_keys_only(&mut self) {
         self.cx.memtables.numbers_rows = false;
     }
+
+    /// From now on, the [version](beachdb_base::KeyVersion::plain) of a plain put is its sequence
+    /// number. The owner sets this mode again after [`Engine::open`].
+    pub const fn version_puts(&mut self) {
+        self.cx.memtables.versions_puts = true;
+    }
 }
 
 /// # Writes
@@ -151,7 +159,21 @@ impl Engine {
         internal: &[InternalOp],
     ) -> Applied {
         self.begin_entry(index, term);
-        self.cx.memtables.apply(&mut self.cx.range_deletes, user, internal)
+        self.cx.memtables.apply(&mut self.cx.range_deletes, user, &[], internal)
+    }
+
+    /// Like [`Engine::apply`], for a batch whose owner has looked up the keys of its small ranges.
+    /// Their tombstones share the sequence number of their operation.
+    pub fn apply_with_tombstones(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        user: BatchRef<'_>,
+        tombstones: &beachdb_base::batch::Tombstones,
+        internal: &[InternalOp],
+    ) -> Applied {
+        self.begin_entry(index, term);
+        self.cx.memtables.apply(&mut self.cx.range_deletes, Some(user), tombstones, internal)
     }
 
     /// Applies log entry `index`, which contains a transaction: like [`Engine::apply`], but all
@@ -180,15 +202,11 @@ impl Engine {
         self.cx.memtables.apply_together(&mut self.cx.range_deletes, changes, ranges, internal)
     }
 
-    /// Makes further changes under the next sequence number, as [`Engine::apply_txn`] does. This is
-    /// a part of applying the last entry, and must follow it directly, so that a flush contains all
-    /// of the entry or nothing of it.
-    pub fn continue_entry(
-        &mut self,
-        changes: &[(Vec<u8>, TxnChange)],
-        internal: &[InternalOp],
-    ) -> Applied {
-        self.cx.memtables.apply_together(&mut self.cx.range_deletes, changes, &[], internal)
+    /// Deletes these keys, which ascend, under the next sequence number, as [`Engine::apply_txn`]
+    /// does. This is a part of applying the last entry, and must follow it directly, so that a
+    /// flush contains all of the entry or nothing of it.
+    pub fn continue_entry(&mut self, deleted: &[Bytes], internal: &[InternalOp]) {
+        self.cx.memtables.delete_together(deleted, internal);
     }
 
     fn begin_entry(&mut self, index: LogIndex, term: Term) {
@@ -463,6 +481,14 @@ impl Engine {
             self.compaction.picker.look_again();
         }
         self.forget_range_deletes();
+    }
+
+    /// Lets compactions drop all versions of the keys outside `range`, once the applied entries are
+    /// flushed. The owner must have deleted these keys, and never reads them again, not even at a
+    /// pin. After [`Engine::open`] and after the install of a snapshot, it calls this again.
+    pub fn keep_only(&mut self, range: &KeyRange) {
+        self.cx.owned = OwnedKeys { range: range.clone(), since: self.cx.memtables.applied().0 };
+        self.compaction.picker.look_again();
     }
 
     /// The job that finds the floor for a history of `budget_bytes`; `None` if all sstables

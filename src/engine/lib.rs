@@ -52,6 +52,7 @@
 //! | [`compaction`] | merging sstables into deeper levels, and the pressure on writers |
 //! | `gc` | the rule by which flushes and compactions drop old versions |
 //! | `history` | the pins and the floor, which keep old versions readable |
+//! | `owned_keys` | the range of keys that is left after a split |
 //! | `sampler`, `superseded`, `census` | how large the history and the garbage are |
 //! | `usage` | the same for each key |
 //! | `counted` | cached key counts of recently counted ranges |
@@ -116,6 +117,7 @@ pub mod memtable;
 mod memtables;
 mod merge;
 mod options;
+mod owned_keys;
 pub mod range_delete;
 mod read_ahead;
 mod reads;

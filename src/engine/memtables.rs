@@ -23,7 +23,7 @@ use crate::jobs::Jobs;
 use crate::memtable::Memtable;
 use crate::range_delete::LiveRangeDeletes;
 use crate::{Applied, EngineStats, FrozenSize, changes};
-use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::batch::{BatchRef, Op, Tombstones};
 use beachdb_base::internal_key::ValueKind;
 use beachdb_base::limits::{MAX_FROZEN_MEMTABLES, MAX_GROUP_BYTES, MAX_RANGE_DELETES};
 use beachdb_base::txn::{Change as TxnChange, DeletedRange};
@@ -52,6 +52,10 @@ pub(crate) struct Memtables {
     pub max_bytes: usize,
     /// Whether internal operations and rows take sequence numbers.
     pub numbers_rows: bool,
+    /// Whether a plain put stores its [version](KeyVersion::plain).
+    pub versions_puts: bool,
+    /// The header of the version that is being stored. The allocation is reused.
+    header: Vec<u8>,
     /// The last applied log entry.
     applied: (LogIndex, Term),
     /// The last assigned sequence number.
@@ -159,9 +163,11 @@ impl Memtables {
         &mut self,
         deletes: &mut LiveRangeDeletes,
         user: Option<BatchRef<'_>>,
+        tombstones: &Tombstones,
         internal: &[InternalOp],
     ) -> Applied {
         let first_seq = self.last_seq.next();
+        let mut tombstones = tombstones.iter();
         for op in user.iter().flat_map(BatchRef::ops) {
             self.last_seq = self.last_seq.next();
             match op {
@@ -169,18 +175,12 @@ impl Memtables {
                 _ if beachdb_base::planted!(TornBatch)
                     && self.last_seq > first_seq
                     && self.active_is_full() => {}
-                Op::Put { key, value } => {
-                    self.user_bytes += (key.len() + value.len()) as u64;
-                    self.active.insert(key, self.last_seq, ValueKind::Put, value);
-                    self.count_put(true);
-                }
-                Op::Delete { key } => {
-                    // Older versions may be in immutable sstables, so a tombstone hides them.
-                    self.user_bytes += key.len() as u64;
-                    self.active.insert(key, self.last_seq, ValueKind::Delete, &[]);
-                    self.count_delete();
-                }
-                Op::DeleteRange { start, end } => self.delete_range(deletes, start, end),
+                Op::Put { key, value } => self.put(key, value),
+                Op::Delete { key } => self.delete(key),
+                Op::DeleteRange { start, end } => match tombstones.next() {
+                    Some(Some(keys)) => keys.iter().for_each(|key| self.delete(key)),
+                    _ => self.delete_range(deletes, start, end),
+                },
                 Op::Txn(_) => panic!("the owner applies the changes of a transaction"),
                 // These operations have no effect here: their changes are in `internal`. They give
                 // their sequence number back unless rows are numbered.
@@ -262,6 +262,38 @@ impl Memtables {
         // If no user key changed, the returned range is empty.
         let last_seq = if changes_keys { seq } else { previous_seq };
         Applied { first_seq: seq, last_seq }
+    }
+
+    /// Like [`Memtables::apply_together`], for deletes of ascending keys.
+    pub fn delete_together(&mut self, keys: &[bytes::Bytes], internal: &[InternalOp]) {
+        let numbers_rows = self.numbers_rows || beachdb_base::planted!(RowTakesRevision);
+        if !keys.is_empty() || (numbers_rows && !internal.is_empty()) {
+            self.last_seq = self.last_seq.next();
+        }
+        keys.iter().for_each(|key| self.delete(key));
+        internal.iter().for_each(|op| self.set_row(op));
+    }
+
+    /// Applies a plain put under the last sequence number.
+    #[inline]
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        let seq = self.last_seq;
+        self.user_bytes += (key.len() + value.len()) as u64;
+        if self.versions_puts {
+            self.header.clear();
+            KeyVersion::plain(seq).encode(0, &mut self.header);
+            self.active.insert_parts(key, seq, ValueKind::Versioned, &self.header, value);
+        } else {
+            self.active.insert(key, seq, ValueKind::Put, value);
+        }
+        self.count_put(true);
+    }
+
+    /// Older versions may be in immutable sstables, so a tombstone hides them.
+    fn delete(&mut self, key: &[u8]) {
+        self.user_bytes += key.len() as u64;
+        self.active.insert(key, self.last_seq, ValueKind::Delete, &[]);
+        self.count_delete();
     }
 
     /// A batch does not read its keys, so its puts count as new ones.

@@ -330,7 +330,7 @@ impl<'a> Visible<'a> {
     /// Whether a transaction has written it.
     #[must_use]
     pub fn is_of_txn(&self) -> bool {
-        self.trailer() as u8 == beachdb_base::internal_key::ValueKind::Versioned as u8
+        self.trailer() as u8 == ValueKind::Versioned as u8 && !self.version().is_plain()
     }
 
     /// The version of its key.

@@ -63,7 +63,7 @@ impl Ask {
         let command = TxnCommand {
             txn,
             is_large,
-            history: History::Exact,
+            history: History::EndOfBatch,
             batch: None,
             is_cleanup: false,
             is_paged: true,

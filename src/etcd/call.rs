@@ -21,7 +21,7 @@ use beachdb_base::access::{AccessChange, SERVER_USER};
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::internal::{Description, Refusal, Reply, Subject, found_bytes};
+use beachdb_proto::internal::{Description, History, Refusal, Reply, Subject, found_bytes};
 use beachdb_proto::{Effect, ErrorCode, Response};
 use bytes::Buf;
 use slotmap::{Key, SlotMap};
@@ -778,7 +778,20 @@ impl Call {
     /// Executes a transaction. With `is_stale`, a read-only transaction reads this node's state
     /// without asking the leader.
     pub async fn commit(&self, txn: Txn, is_stale: bool) -> Result<TxnResult, Status> {
-        let ask = Ask::txn(txn, true, self.view().max_txn_ops.min(MAX_BATCH_OPS), is_stale)?;
+        self.commit_in(History::EndOfBatch, txn, is_stale).await
+    }
+
+    /// The same, with a choice of the states that its historical reads see.
+    pub async fn commit_in(
+        &self,
+        history: History,
+        txn: Txn,
+        is_stale: bool,
+    ) -> Result<TxnResult, Status> {
+        let mut ask = Ask::txn(txn, true, self.view().max_txn_ops.min(MAX_BATCH_OPS), is_stale)?;
+        if let Ask::Txn { txn, .. } = &mut ask {
+            txn.history = history;
+        }
         match response_of(self.exchange(ask).await?, Status::from)? {
             Response::Txn(result) => Ok(result),
             _ => Err(unexpected()),

@@ -55,8 +55,12 @@ pub struct NodeView {
     pub oldest_seq: SequenceNumber,
     /// The history floor; `None`: the history has not begun.
     pub floor: Option<SequenceNumber>,
+    /// From this revision on, every deleted key is known to have existed.
+    pub only_real_deletes_from: SequenceNumber,
     /// Whether only changes of keys add a revision.
     pub numbers_keys_only: bool,
+    /// Whether it has failed to read an sstable.
+    pub has_read_fault: bool,
     /// Whether it knows a leader.
     pub has_leader: bool,
     /// Whether it has just started, or waits to be added to a cluster.

@@ -5,16 +5,20 @@
 //! reply, or a range was deleted, they are read at the sequence number before the change. These
 //! reads can make the events much larger than the changes, so a batch may end early. A single
 //! revision that exceeds a batch is read in pages while it is sent.
+//!
+//! BeachDB's own DELETE reads nothing, so its key may not have existed. etcd has no event for that,
+//! and [`drop_absent_keys`] removes the change.
 
 use crate::call::{Call, MemoryReservation, unexpected};
 use crate::codec::{Body, PagedList, Pages, Sender, frame, list_bytes, split_list};
 use crate::messages::{Event, KeyValue, WatchCreateRequest, WatchResponse};
 use crate::range::{RangePage, Read, Scan, bound, key_value};
-use crate::{Code, Codec, Output, Status};
+use crate::{Code, Codec, NodeView, Output, Status};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::limits::{MAX_SCAN_ENTRIES, MAX_TXN_READS};
 use beachdb_base::txn::{Entry, Txn};
+use beachdb_proto::internal::History;
 use prost::Message;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -60,7 +64,7 @@ impl EventFilter {
 
     /// Whether the event has a `prev_kv` if its key had a value. As in etcd, it has none that is
     /// older than revision `oldest`. Version 1 does not show that a key is new: BeachDB's own PUT
-    /// resets the version.
+    /// has set it in earlier releases.
     fn needs_previous(self, change: &Change, oldest: SequenceNumber) -> bool {
         self.prev_kv && self.has_event(change) && change.seq.prev() >= oldest
     }
@@ -112,11 +116,20 @@ pub(crate) struct Batch {
 /// client then reads the keys again.
 pub(crate) async fn events(
     call: &Call,
-    Changes { changes, mut through }: Changes,
+    Changes { mut changes, mut through }: Changes,
     previous: Option<Vec<Change>>,
     filter: EventFilter,
 ) -> Result<(Batch, SequenceNumber), Status> {
-    let oldest = call.view().oldest_seq;
+    let NodeView { oldest_seq: oldest, only_real_deletes_from, .. } = call.view();
+    let may_be_absent = |change: &Change| {
+        change.kind == ChangeKind::Delete
+            && change.seq < only_real_deletes_from
+            && filter.deletes
+            && !filter.needs_previous(change, oldest)
+    };
+    if changes.iter().any(may_be_absent) && !beachdb_base::planted!(AbsentKeyHasEvent) {
+        Box::pin(drop_absent_keys(call, &mut changes, may_be_absent)).await?;
+    }
     if let Some(previous) = previous {
         let mut last: BTreeMap<_, _> = previous.iter().map(|put| (&put.key, put)).collect();
         let events = changes.iter().filter_map(|change| {
@@ -174,6 +187,59 @@ pub(crate) async fn events(
     let mut batch = Batch { events, large, fragment: filter.fragment, held };
     batch.retain_through(through);
     Ok((batch, through))
+}
+
+/// Removes the deletes of keys that had no value. A key whose earlier state cannot be read keeps
+/// its event, because a missing event would do more harm.
+async fn drop_absent_keys(
+    call: &Call,
+    changes: &mut Vec<Change>,
+    may_be_absent: impl Fn(&Change) -> bool,
+) -> Result<(), Status> {
+    let _held = call.hold(changes.iter().map(Change::size).sum());
+
+    // Several changes in one revision are those of a transaction or a range, whose keys existed.
+    let revisions = changes.chunk_by(|a, b| a.seq == b.seq);
+    let doubtful = revisions.filter(|same| same.len() == 1 && may_be_absent(&same[0]));
+    let doubtful: Vec<&Change> = doubtful.map(|same| &same[0]).collect();
+
+    let mut absent = Vec::new();
+    for part in doubtful.chunks(MAX_TXN_READS.min(call.view().max_txn_ops).max(1)) {
+        let mut rest = part;
+        while !rest.is_empty() {
+            let found = match entries_before(call, rest.iter().copied(), true).await {
+                Ok(found) => found,
+                Err(status) if status == Status::COMPACTED || call.view().has_read_fault => break,
+                Err(status) => return Err(status),
+            };
+            let read = rest.split_off(..found.len()).ok_or_else(unexpected)?;
+            let missing = read.iter().zip(found).filter(|(_, entry)| entry.is_none());
+            absent.extend(missing.map(|(change, _)| change.seq));
+        }
+    }
+    changes.retain(|change| absent.binary_search(&change.seq).is_err());
+    Ok(())
+}
+
+/// The entries of the keys just before their changes, as far as they fit in one reply.
+async fn entries_before(
+    call: &Call,
+    changes: impl Iterator<Item = &Change>,
+    keys_only: bool,
+) -> Result<Vec<Option<Entry>>, Status> {
+    let read = |it: &Change| Read { keys_only, ..Read::before((it.key.to_vec(), None), it.seq) };
+    let txn = Txn { then_ops: changes.map(read).map(Read::op).collect(), ..Txn::default() };
+    let mut entries = Vec::new();
+    if !txn.then_ops.is_empty() {
+        for result in call.commit_in(History::Exact, txn, true).await?.ops {
+            let mut page = RangePage::of(Some(result))?;
+            if page.more {
+                break;
+            }
+            entries.push(page.entries.pop());
+        }
+    }
+    Ok(entries)
 }
 
 fn memory_bytes(events: &[Event]) -> usize {
@@ -331,7 +397,7 @@ impl EventPages {
         let scan = self.deleted.get_or_insert_with(|| {
             let end = bound(end).unwrap_or_default();
             let start = bound(key).filter(|start| end.is_empty() || *start < end);
-            let read = |start| Read::all((start, Some(end)), seq.prev());
+            let read = |start| Read::before((start, Some(end)), *seq);
             Scan::new(Vec::from_iter(
                 start.map(read).map(|read| Read { keys_only: !prev_kv, ..read }),
             ))
@@ -348,28 +414,6 @@ impl EventPages {
 
     fn needs_previous(&self, change: &Change) -> bool {
         self.filter.needs_previous(change, self.oldest)
-    }
-
-    /// The previous entries of the changes that need one, as far as they fit in one reply.
-    async fn previous(
-        &self,
-        call: &Call,
-        changes: &[Change],
-    ) -> Result<Vec<Option<Entry>>, Status> {
-        let read = |change: &Change| Read::all((change.key.to_vec(), None), change.seq.prev()).op();
-        let lacking = changes.iter().filter(|change| self.needs_previous(change));
-        let txn = Txn { then_ops: lacking.map(read).collect(), ..Txn::default() };
-        let mut entries = Vec::new();
-        if !txn.then_ops.is_empty() {
-            for result in call.commit(txn, true).await?.ops {
-                let mut page = RangePage::of(Some(result))?;
-                if page.more {
-                    break;
-                }
-                entries.push(page.entries.pop());
-            }
-        }
-        Ok(entries)
     }
 }
 
@@ -393,7 +437,10 @@ impl Pages for EventPages {
         let len = changes.iter().take(most).take_while(|change| !change.is_range_delete()).count();
         let changes = &changes[..len.max(1)];
         let mut previous = match self.filter.prev_kv {
-            true => Box::pin(self.previous(call, changes)).await?.into_iter(),
+            true => {
+                let lacking = changes.iter().filter(|change| self.needs_previous(change));
+                Box::pin(entries_before(call, lacking, false)).await?.into_iter()
+            }
             false => Vec::new().into_iter(),
         };
         let mut events = Vec::with_capacity(changes.len());

@@ -85,7 +85,7 @@ pub use codec::{Codec, Rope};
 pub use compat::Backend;
 pub use observer::{CallObserver, GrpcMethod};
 pub use probe::{Condition, Probe, ReadFailures};
-pub use route::{Head, Opening, Refusal, host_name, is_etcd_path, route};
+pub use route::{Head, Opening, Refusal, host_name, is_browser, is_etcd_path, route};
 pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};
 pub use status::{Code, Status};
 pub use token::LoginInputs;

@@ -302,7 +302,10 @@ pub(crate) async fn authenticate(
 
     // 3. Replicate the token, and replace a fast verifier in the same entry.
     let rehashed = match account.verifier.slow_salt() {
-        None => Some(slow_verifier(call, &credentials.password, inputs.slow_salt()).await?),
+        None => {
+            let password = &credentials.password;
+            Some(slow_verifier(call, password, inputs.slow_salt(password)).await?)
+        }
         Some(_) => None,
     };
     let token = inputs.token();

@@ -17,6 +17,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
+use beachdb_proto::internal::History;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
@@ -87,6 +88,7 @@ pub(crate) struct Read {
     pub keys_only: bool,
     pub count: bool,
     pub snapshot: SequenceNumber,
+    pub history: History,
 }
 
 /// The entries that a read has returned. A [`Selection`] reads further pages.
@@ -114,7 +116,14 @@ pub(crate) fn memory_bytes(entries: &[Entry]) -> usize {
 impl Read {
     /// All entries of these keys, with their values.
     pub const fn all(keys: Keys, snapshot: SequenceNumber) -> Self {
-        Self { keys, limit: usize::MAX, keys_only: false, count: false, snapshot }
+        let history = History::EndOfBatch;
+        Self { keys, limit: usize::MAX, keys_only: false, count: false, snapshot, history }
+    }
+
+    /// All entries of these keys just before a revision, even if that is inside a batch.
+    pub const fn before(keys: Keys, revision: SequenceNumber) -> Self {
+        let (snapshot, history) = (revision.prev(), History::Exact);
+        Self { keys, limit: usize::MAX, keys_only: false, count: false, snapshot, history }
     }
 
     /// The read that a request needs; `None` if its range is empty.
@@ -131,7 +140,8 @@ impl Read {
         let keys_only = request.count_only || request.keys_only && request.sort_target != BY_VALUE;
         let snapshot = SequenceNumber(request.revision.max(0) as u64);
         // A read of all entries needs no count.
-        Ok(keys.map(|keys| Self { keys, limit, keys_only, count: limit != usize::MAX, snapshot }))
+        let count = limit != usize::MAX;
+        Ok(keys.map(|keys| Self { limit, keys_only, count, ..Self::all(keys, snapshot) }))
     }
 
     /// The read for an empty range. It only makes the node check the revision, if there is one.
@@ -145,7 +155,7 @@ impl Read {
     }
 
     pub fn op(self) -> TxnOp {
-        let Self { keys: (start, end), limit, keys_only, count, snapshot } = self;
+        let Self { keys: (start, end), limit, keys_only, count, snapshot, .. } = self;
         TxnOp::Read {
             start,
             end,
@@ -162,9 +172,8 @@ impl Read {
         call: &Call,
         is_stale: bool,
     ) -> Result<(RangePage, SequenceNumber), Status> {
-        let mut result = call
-            .commit(Txn { then_ops: vec![self.clone().op()], ..Txn::default() }, is_stale)
-            .await?;
+        let txn = Txn { then_ops: vec![self.clone().op()], ..Txn::default() };
+        let mut result = call.commit_in(self.history, txn, is_stale).await?;
         Ok((RangePage::of(result.ops.pop())?, result.seq))
     }
 

@@ -143,6 +143,14 @@ pub trait Head {
     fn header(&self, name: &str) -> Option<&str>;
 }
 
+/// Whether a browser may have sent the request with these headers. A web page can change some of
+/// them, but it cannot remove them all. Probes and scrapers send none of them.
+pub fn is_browser<'a>(header: impl Fn(&'static str) -> Option<&'a [u8]>) -> bool {
+    let signs = ["accept-language", "origin", "referer", "sec-fetch-site"];
+    signs.into_iter().any(|name| header(name).is_some())
+        || header("user-agent").is_some_and(|agent| agent.starts_with(b"Mozilla/"))
+}
+
 /// The parameters of a new call, from the head of its HTTP request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Opening {
@@ -231,7 +239,9 @@ pub fn route(
         return refuse((405, "Method Not Allowed"), "Method Not Allowed\n");
     }
     let name = || head.header("host").and_then(host_name);
-    if !is_grpc && http_method == "POST" && name().is_some_and(|name| !accepts_name(name)) {
+    let header = |name| head.header(name).map(str::as_bytes);
+    let is_private = http_method == "POST" || (method == Method::Metrics && is_browser(header));
+    if !is_grpc && is_private && name().is_some_and(|name| !accepts_name(name)) {
         return refuse(
             (421, "Misdirected Request"),
             "Without TLS or logins, the Host header must be an IP address, localhost, or a name in --advertise or --allow-hosts.\n",

@@ -26,6 +26,8 @@ const MAX_TEXT_BYTES: usize = 512;
 pub struct LoginInputs {
     /// Whether every member can store login tokens and slow hashes.
     pub has_login_tokens: bool,
+    /// Whether every member can check a password with bcrypt.
+    pub has_bcrypt: bool,
     /// The unpredictable bits of a new token.
     pub token_bits: [u64; 4],
     /// The random bits of a new salt.
@@ -41,8 +43,13 @@ impl LoginInputs {
         )
     }
 
-    pub(crate) fn slow_salt(&self) -> SlowSalt {
-        SlowSalt::new(u128::from(self.salt_bits[0]) << 64 | u128::from(self.salt_bits[1]))
+    /// The salt for a new password. With bcrypt, the password also works after a move back to etcd.
+    /// It repeats the password after a zero byte and ignores a long one's end, so such passwords
+    /// get Argon2id.
+    pub(crate) fn slow_salt(&self, password: &[u8]) -> SlowSalt {
+        let random = u128::from(self.salt_bits[0]) << 64 | u128::from(self.salt_bits[1]);
+        let fits = password.len() <= SlowSalt::BCRYPT_PASSWORD_BYTES && !password.contains(&0);
+        if self.has_bcrypt && fits { SlowSalt::for_bcrypt(random) } else { SlowSalt::new(random) }
     }
 }
 

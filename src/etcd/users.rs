@@ -76,7 +76,8 @@ async fn verifier(call: &Call, user: &str, password: &str) -> Result<Verifier, S
     call.require_admin()?;
     let (_, inputs) = login::inputs(call, user).await?;
     if inputs.has_login_tokens {
-        return login::slow_verifier(call, password.as_bytes(), inputs.slow_salt()).await;
+        let password = password.as_bytes();
+        return login::slow_verifier(call, password, inputs.slow_salt(password)).await;
     }
     let mut salt = inputs.salt_bits.into_iter();
     Ok(Verifier::of_password(password.as_bytes(), || salt.next().expect("a salt has 16 bytes")))

@@ -26,6 +26,7 @@ mod lease_reads;
 mod lease_time;
 mod leases;
 mod log_retention;
+mod new_rules;
 mod pressure;
 mod ranges;
 mod reads;

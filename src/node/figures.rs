@@ -36,6 +36,8 @@ pub struct Figures<'a> {
     pub applied: LogIndex,
     /// The last sequence number given out.
     pub last_seq: SequenceNumber,
+    /// How often this process has cut the history early.
+    pub history_cuts: u64,
     /// The queue of requests.
     pub queue: QueueStatus,
     /// Requests since start-up.

@@ -7,6 +7,7 @@ pub use crate::directory::lockout::lockout_advice;
 pub use crate::directory::restore::restore_checkpoint_at;
 pub use crate::directory::seed::Seed;
 pub use crate::identity::{ETCD_BLOCKER, has_data_besides};
+pub use crate::replica::apply::history_cuts::{CutReason, CutStatus};
 pub use crate::replica::{descent, handshake};
 
 use crate::{Action, Origin};

@@ -7,6 +7,7 @@ use crate::machine_tests::{Kind, Place};
 use crate::replica::rows::sessions::{
     SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
 };
+use crate::replica::rows::sessions::{StoredOutcome, condense};
 use crate::replica::rows::{Judged, Outcome};
 use crate::test_requests::{error, get_request, put_batch, write_request};
 use crate::testing::internal::{Driver, Host};
@@ -53,6 +54,20 @@ fn outcome_at(index: u64) -> SessionOutcome {
     SessionOutcome { index: LogIndex(index), first_seq: seq, last_seq: seq.next(), failed: None }
 }
 
+fn apply_unconditional(
+    replicated: &mut Replicated,
+    machine: &mut impl StateMachine,
+    at: (LogIndex, Term),
+    batch: BatchRef<'_>,
+) -> Outcome {
+    let judged = replicated.repeated(at.0, &batch).map_or(Judged::Apply, |write| {
+        let key = write.outcome_key();
+        let (_, row) = machine.get(&key, None).unwrap().wait().unwrap().unwrap();
+        Judged::Duplicate(StoredOutcome::decode(&key, write.sequence, &row).unwrap())
+    });
+    replicated.apply(Adapted::from_mut(machine), at, batch, &judged).unwrap()
+}
+
 /// What sessions are, said as plainly as possible: it forgets nothing and searches everything.
 #[derive(Default)]
 struct Model {
@@ -93,8 +108,8 @@ impl Model {
         if sequence < session.acked_below {
             return Verdict::Refused(SessionRefusal::Stale { acked_below: session.acked_below });
         }
-        if let Some(outcome) = session.applied.get(&sequence) {
-            return Verdict::Duplicate(*outcome);
+        if session.applied.contains_key(&sequence) {
+            return Verdict::Duplicate;
         }
         session.applied.insert(sequence, outcome_at(index));
         session.acked_below = session.acked_below.max(acked_below);
@@ -148,15 +163,25 @@ fn sessions_behave_like_a_model_that_forgets_nothing_and_rows_alone_rebuild_them
                 assert_eq!(verdict, model.write(index, write), "{write:?} at {index}");
                 match verdict {
                     Verdict::Apply => sessions.written(write, outcome_at(index), None, &mut ops),
-                    Verdict::Duplicate(_) => duplicates += 1,
+                    Verdict::Duplicate => {
+                        let key = write.outcome_key();
+                        let stored = StoredOutcome::decode(&key, sequence, &rows[&key]).unwrap();
+                        assert_eq!(stored.outcome, model.sessions[&client_id].applied[&sequence]);
+                        duplicates += 1;
+                    }
                     Verdict::Refused(_) => refused += 1,
                 }
             }
             change(&mut rows, &mut ops);
-            let mut read = Sessions::new(max);
-            listed(&rows).iter().for_each(|(key, value)| read.take_row(key, value).unwrap());
-            read.check_uses().unwrap();
-            assert_eq!(read, sessions, "{index}");
+            let mut condensed = Vec::new();
+            listed(&rows).into_iter().for_each(|row| condense(&mut condensed, row));
+            assert!(condensed.len() <= 2 * model.sessions.len());
+            for all in [listed(&rows), condensed] {
+                let mut read = Sessions::new(max);
+                all.iter().for_each(|(key, value)| read.take_row(key, value).unwrap());
+                read.check_uses().unwrap();
+                assert_eq!(read, sessions, "{index}");
+            }
             assert_eq!(sessions.stats().outcomes, model.kept() as u64);
             assert_eq!(rows.len(), model.kept() + model.sessions.len());
         }
@@ -301,9 +326,7 @@ impl<S: StateMachine> Replica<S> {
         self.index += 1;
         let batch = BatchRef::parse(payload).unwrap();
         let at = (LogIndex(self.index), Term(1));
-        self.replicated
-            .apply(Adapted::from_mut(&mut self.machine), at, batch, &Judged::Apply)
-            .unwrap()
+        apply_unconditional(&mut self.replicated, &mut self.machine, at, batch)
     }
 
     /// The mirror is what the rows say, but for the memberships before the last.
@@ -430,7 +453,7 @@ fn recognizes_after_a_snapshot<M: Kind>() {
     let apply = |place: &mut Place<M>, replicated: &mut Replicated, payload: &[u8]| {
         let batch = BatchRef::parse(payload).unwrap();
         let at = (place.machine.applied().0.next(), Term(3));
-        replicated.apply(Adapted::from_mut(&mut place.machine), at, batch, &Judged::Apply).unwrap()
+        apply_unconditional(replicated, &mut place.machine, at, batch)
     };
     let mut from = Place::<M>::new(1);
     let mut mine = Replicated::from_rows(4, &[]).unwrap();

@@ -80,6 +80,8 @@ pub struct Status {
     /// For how many milliseconds there have been changes above the floor; `null`: not known since
     /// the start of the node.
     pub history_ms: Option<u64>,
+    /// The last time that this node has cut the history early; `null` once that no longer matters.
+    pub history_cut: Option<crate::internal::CutStatus>,
     /// Why this node cannot store puts; `null` if it can. The alarms of clients are only in
     /// `alarms`.
     pub read_only: Option<String>,
@@ -369,6 +371,8 @@ pub struct UserStatus {
     pub admin: bool,
     /// Whether the user has a token.
     pub token: bool,
+    /// Whether the user could log in to etcd, after a restore of a snapshot in etcd's format.
+    pub works_in_etcd: bool,
     /// The name in the user's certificate.
     pub certificate: Option<String>,
     /// The permissions of the user, by key prefix.

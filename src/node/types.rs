@@ -177,6 +177,17 @@ pub(crate) const FEATURE_TIMELINE: u64 = 1 << 24;
 pub(crate) const FEATURE_UNICODE_NAMES: u64 = 1 << 25;
 /// A user may have more than 1,024 login tokens.
 pub(crate) const FEATURE_MANY_LOGINS: u64 = 1 << 29;
+/// The version of a plain put is its sequence number.
+pub(crate) const FEATURE_PUT_VERSIONS: u64 = 1 << 33;
+/// The small ranges of a marked batch get tombstones.
+pub(crate) const FEATURE_TOMBSTONES: u64 = 1 << 34;
+/// A lease without an owner is open only to the users who may write its keys.
+pub(crate) const FEATURE_LEASE_RIGHTS: u64 = 1 << 35;
+
+/// The features that begin together, with the first entry of a new cluster or with a later one
+/// ([`new_rules`](crate::replica::new_rules)).
+pub(crate) const RULE_FEATURES: u64 =
+    FEATURE_PUT_VERSIONS | FEATURE_TOMBSTONES | FEATURE_LEASE_RIGHTS;
 
 /// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -200,7 +211,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_NEW_HISTORY
     | FEATURE_TIMELINE
     | FEATURE_UNICODE_NAMES
-    | FEATURE_MANY_LOGINS;
+    | FEATURE_MANY_LOGINS
+    | RULE_FEATURES;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 =
     LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE | FEATURE_PULSES | FEATURE_PIPELINE;

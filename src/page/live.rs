@@ -182,8 +182,16 @@ fn add<B>(frame: &mut Frame, survey: &mut Survey, received: &Received<B>, report
     let ahead = |wall_ms: u64, of_ms: u64| wall_ms.wrapping_sub(of_ms) as i64;
     let ahead_ms = status.wall_ms.map(|ms| (ahead(ms, latest_ms), ahead(ms, earliest_ms)));
     let address = status.member(received.from).map(|member| member.client_address.clone());
-    let answer =
-        Answer { status, stats, members, clients: None, refusal: None, earlier: None, ahead_ms };
+    let answer = Answer {
+        status,
+        stats,
+        members,
+        clients: None,
+        users: None,
+        refusal: None,
+        earlier: None,
+        ahead_ms,
+    };
     let address = address.unwrap_or_default();
     survey.nodes.push(survey::Node::new(address, Some(received.from), Ok(answer)));
 }

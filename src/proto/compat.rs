@@ -133,7 +133,7 @@ fn users(document: documents::Users) -> Option<UserList> {
     };
 
     let mut list = UserList { required: document.required, users: Vec::new(), roles: [].into() };
-    for documents::User { name, admin, token, certificate, grants, roles } in document.users {
+    for documents::User { name, admin, token, certificate, grants, roles, .. } in document.users {
         let grants = grants.into_iter().map(grant).collect::<Option<_>>()?;
         list.users.push(ListedUser { name, admin, has_token: token, certificate, grants, roles });
     }

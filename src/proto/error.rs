@@ -228,6 +228,7 @@ impl ErrorCode {
             TxnRefusal::TooManyKeys => Self::BatchTooLarge,
             TxnRefusal::NoLease(_) => Self::LeaseNotFound,
             TxnRefusal::LeaseFull(_) => Self::LeaseLimit,
+            TxnRefusal::ForeignLease(_) => Self::PermissionDenied,
             TxnRefusal::NoKey => Self::KeyNotFound,
             TxnRefusal::SnapshotTooOld(_) => Self::SnapshotTooOld,
             TxnRefusal::SnapshotTooNew(_) => Self::SnapshotTooNew,

@@ -9,7 +9,7 @@
 //! PUT key value [IF…]           OK seq=N index=N
 //! DEL key [IF…]                 OK seq=N index=N
 //! DELRANGE start end            OK seq=N index=N
-//! SCAN [start [end]] [LIMIT n] [REVERSE]
+//! SCAN [prefix* | start [end]] [LIMIT n] [REVERSE]
 //!                               ENTRY key value seq=N …
 //!                               then END count=N snapshot=N [more=key | hint=text]
 //! TXN if key = value; put key value; else; get key
@@ -422,6 +422,7 @@ fn parse_scan(args: &[Token]) -> Result<InlineRequest, InlineError> {
         // A misplaced keyword is an error, and is not treated as a key.
         _ if range.iter().any(is_keyword) => return Err(InlineError::Usage { usage, many: false }),
         [] => (Vec::new(), Vec::new()),
+        [word] if let Some(range) = word.prefix_range() => range,
         [start] => (start.bytes.clone(), Vec::new()),
         [start, end] => (start.bytes.clone(), end.bytes.clone()),
         _ => return Err(InlineError::Usage { usage, many: true }),
@@ -594,9 +595,23 @@ fn render_scan(out: &mut Vec<u8>, scan: &ScanReply) {
     let snapshot = scan.snapshot;
     out.extend_from_slice(format!("END count={count} snapshot={snapshot}").as_bytes());
     if let Some(resume) = &scan.resume {
-        out.extend_from_slice(b" more=");
-        text::quote_into(out, resume);
+        out.extend(bound_field("more", resume));
     }
+}
+
+/// A field of `END` with a bound for the next SCAN. Quotes keep it from becoming a prefix or a
+/// keyword there.
+fn bound_field(name: &str, key: &[u8]) -> Vec<u8> {
+    let mut out = format!(" {name}=").into_bytes();
+    let word = Token { bytes: key.to_vec(), quoted: false };
+    if word.prefix_range().is_some() || word.is_keyword("LIMIT") || word.is_keyword("REVERSE") {
+        out.push(b'"');
+        text::escape_into(&mut out, key);
+        out.push(b'"');
+    } else {
+        text::quote_into(&mut out, key);
+    }
+    out
 }
 
 fn render_error(out: &mut Vec<u8>, error: &ErrorReply) {

@@ -260,13 +260,14 @@ fn is_http_request_line(line: &[u8]) -> bool {
     let Some(head) = VERSIONS.iter().find_map(|v| line.strip_suffix(*v)) else {
         return false;
     };
-    // METHOD SP target, where a method is upper-case letters: "PUT k HTTP/1.1" has the same shape
-    // as an inline PUT, so the target must look like one ("/…", "*", "http://…").
+    // METHOD SP target. A browser sends any token as a method, in the case that the page has
+    // chosen. "PUT k HTTP/1.1" has the same shape as an inline PUT, so the target must look like
+    // one ("/…", "*", "http://…").
     let mut parts = head.splitn(2, |&b| b == b' ');
     let method = parts.next().unwrap_or_default();
     let target = parts.next().unwrap_or_default();
     !method.is_empty()
-        && method.iter().all(u8::is_ascii_uppercase)
+        && method.iter().all(u8::is_ascii_graphic)
         && (target.starts_with(b"/") || target == b"*" || target.starts_with(b"http"))
         && !target.contains(&b' ')
 }

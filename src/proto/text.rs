@@ -69,6 +69,14 @@ impl Token {
     pub fn is_keyword(&self, word: &str) -> bool {
         !self.quoted && self.bytes.eq_ignore_ascii_case(word.as_bytes())
     }
+
+    /// The start and the end of the range `prefix*`, if it has that form, without quotes. An empty
+    /// end is after the last key.
+    #[must_use]
+    pub fn prefix_range(&self) -> Option<(Vec<u8>, Vec<u8>)> {
+        let prefix = self.bytes.strip_suffix(b"*").filter(|_| !self.quoted)?;
+        Some((prefix.to_vec(), beachdb_base::batch::prefix_end(prefix).unwrap_or_default()))
+    }
 }
 
 /// Splits a line (without its end) into tokens.

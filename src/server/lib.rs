@@ -48,7 +48,7 @@ pub use offline::{etcd_dir, health, recover, rejoin, restore};
 pub use settings::config::{Cli, Config, ConfigError};
 #[doc(hidden)]
 pub use settings::process::fit_allocator;
-pub use settings::process::{end_by_signals, keep_files_from_others};
+pub use settings::process::{end_by_signals, keep_files_from_others, keep_modes_of};
 pub use settings::reload::Reloader;
 pub use settings::{config, etcd_flags};
 

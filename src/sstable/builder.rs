@@ -55,7 +55,7 @@ pub const BLOCK_BYTES_RANGE: std::ops::RangeInclusive<usize> = 64..=1 << 20;
 #[derive(Clone, Debug)]
 pub struct BuildOptions {
     /// Payload size at which a data block is ended, 64 bytes … 1 MiB. Only a block with a single
-    /// entry is larger.
+    /// entry is larger, or one whose keys have a long common beginning.
     pub block_bytes: usize,
     /// Entries between restart points, 1 or more. A restart point stores its key in full; other
     /// entries omit the prefix that they share with the previous key.
@@ -195,6 +195,12 @@ impl TableBuilder {
     #[must_use]
     pub const fn buffered_bytes(&self) -> u64 {
         (self.out.len() + self.present.buffered_bytes() + self.past.buffered_bytes()) as u64
+    }
+
+    /// The bytes of the keys in the index so far.
+    #[must_use]
+    pub const fn index_key_bytes(&self) -> u64 {
+        (self.present.separator_bytes() + self.past.separator_bytes()) as u64
     }
 
     /// Entries so far.

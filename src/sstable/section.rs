@@ -22,6 +22,11 @@ const MAX_REFERRED_BLOCKS: usize = 256;
 /// size, and does not attribute it to the neighbors.
 const HUGE_VALUE_BLOCKS: usize = 16;
 
+/// The index has a separator for each block, which is long if the keys around it begin alike. A
+/// block ends with a longer one only if it has [`BYTES_PER_SEPARATOR_BYTE`] times as many bytes.
+const LONG_SEPARATOR_BYTES: usize = 128;
+const BYTES_PER_SEPARATOR_BYTE: usize = 32;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Section {
     Present,
@@ -47,6 +52,8 @@ pub(super) struct SectionWriter {
     /// The end of each finished block in `run`, and how it is stored.
     waiting: Vec<(usize, u8)>,
     finished: Vec<BlockSummary>,
+    /// The bytes of their separators.
+    separator_bytes: usize,
     open: BlockSummary,
     writer: BlockWriter,
     scratch: Vec<u8>,
@@ -63,6 +70,7 @@ impl SectionWriter {
             run: Vec::new(),
             waiting: Vec::new(),
             finished: Vec::new(),
+            separator_bytes: 0,
             open: BlockSummary::default(),
             writer: BlockWriter::new(restart_interval),
             scratch: Vec::new(),
@@ -80,6 +88,10 @@ impl SectionWriter {
         self.run.len()
     }
 
+    pub const fn separator_bytes(&self) -> usize {
+        self.separator_bytes
+    }
+
     pub fn last_key(&self) -> &[u8] {
         &self.last_key
     }
@@ -90,10 +102,17 @@ impl SectionWriter {
         let is_huge = referred_len > HUGE_VALUE_BLOCKS * self.block_bytes;
         let is_alone = std::mem::replace(&mut self.last_is_huge, is_huge) || is_huge;
         let worst = BlockWriter::entry_bytes_max(key, stored_len);
+        let bytes = self.writer.payload_bytes(&self.run) + worst;
         let is_full = is_alone
-            || self.writer.payload_bytes(&self.run) + worst > self.block_bytes
+            || (bytes > self.block_bytes && self.is_worth_separator(key, bytes))
             || self.open.referred_bytes >= MAX_REFERRED_BLOCKS * self.block_bytes;
         is_full && self.end_block(Some(key))
+    }
+
+    /// Whether a block of `bytes` may end before `key` without making the index too large.
+    fn is_worth_separator(&self, key: &[u8], bytes: usize) -> bool {
+        let separator = common_prefix(&self.last_key, key);
+        separator <= LONG_SEPARATOR_BYTES || bytes > BYTES_PER_SEPARATOR_BYTE * separator
     }
 
     /// Adds an entry. If `referred_len` is not 0, `stored` ends with a reference.
@@ -124,6 +143,7 @@ impl SectionWriter {
             Some(next) if next != last => (&next[..=common_prefix(last, next)], SEPARATOR_TRAILER),
             _ => (last, self.last_trailer),
         };
+        self.separator_bytes += key.len();
         self.open.separator = (key.to_vec(), trailer);
         self.finished.push(std::mem::take(&mut self.open));
         true

@@ -252,6 +252,8 @@ pub struct ClientTls {
     name: Option<ServerName<'static>>,
     /// The names of servers that are dialed by address.
     called: BTreeMap<String, String>,
+    /// The encoded alternative names of its own certificate.
+    alternative_names: Vec<u8>,
 }
 
 impl ClientTls {
@@ -274,15 +276,17 @@ impl ClientTls {
             .with_safe_default_protocol_versions()
             .map_err(bad_roots)?
             .with_root_certificates(roots);
+        let mut alternative_names = Vec::new();
         let mut config = match identity {
             None => builder.with_no_client_auth(),
             Some(identity) => {
                 let (chain, key) = read_identity(disk, identity)?;
+                alternative_names.extend(chain.iter().take(1).flat_map(names::alternative));
                 builder.with_client_auth_cert(chain, key).map_err(|e| mismatch(identity, &e))?
             }
         };
         config.resumption = Resumption::disabled();
-        Ok(Self { config: Arc::new(config), name, called: BTreeMap::new() })
+        Ok(Self { config: Arc::new(config), name, called: BTreeMap::new(), alternative_names })
     }
 
     /// Reads the files with which a node dials the others.

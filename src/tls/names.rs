@@ -33,6 +33,27 @@ pub(super) fn common(certificate: &CertificateDer<'_>) -> Option<String> {
     String::from_utf8(names.last()?.to_vec()).ok()
 }
 
+/// The encoded alternative names of a certificate; empty if it has none.
+pub(super) fn alternative<'a>(certificate: &'a CertificateDer<'_>) -> &'a [u8] {
+    const ALTERNATIVE_NAMES_OID: &[u8] = &[0x55, 0x1d, 0x11];
+    let find = || {
+        // The extensions are the last item of the signed part. Each begins with an OID.
+        let signed = der_items(der_items(certificate).next()?).next()?;
+        let extensions = der_items(der_items(signed).last()?).next()?;
+        let has_names = |it: &&[u8]| der_items(it).next() == Some(ALTERNATIVE_NAMES_OID);
+        der_items(der_items(extensions).find(has_names)?).last()
+    };
+    find().unwrap_or_default()
+}
+
+/// Whether a certificate is for this DNS name or IP address. A wildcard counts.
+pub(super) fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    match (webpki::EndEntityCert::try_from(certificate), ServerName::try_from(host)) {
+        (Ok(own), Ok(host)) => own.verify_is_valid_for_subject_name(&host).is_ok(),
+        _ => false,
+    }
+}
+
 /// The contents of the DER items in `bytes`, up to the first malformed one.
 fn der_items(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {

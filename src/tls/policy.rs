@@ -72,11 +72,8 @@ pub struct AllowedNames {
 
 impl AllowedNames {
     pub(crate) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let own = webpki::EndEntityCert::try_from(certificate)
-            .map_err(|_| CertificateError::BadEncoding)?;
-        let mut hosts = self.hosts.iter().flat_map(|host| ServerName::try_from(host.as_str()));
-        let has_host = self.hosts.is_empty()
-            || hosts.any(|host| own.verify_is_valid_for_subject_name(&host).is_ok());
+        let has_host =
+            self.hosts.is_empty() || self.hosts.iter().any(|host| names::is_for(certificate, host));
         let has_common = self.common.is_empty()
             || names::common(certificate).is_some_and(|name| self.common.contains(&name));
 

@@ -259,16 +259,30 @@ impl Session {
     /// or when it showed no certificate.
     #[must_use]
     pub fn peer_names(&self) -> Vec<String> {
-        match self.tls.peer_certificates() {
-            Some([own, ..]) if !self.tls.is_handshaking() => names::of(own),
-            _ => Vec::new(),
-        }
+        self.peer_certificate().map(names::of).unwrap_or_default()
+    }
+
+    /// Whether the certificate of the other side is for this DNS name or IP address.
+    #[must_use]
+    pub fn peer_is_for(&self, host: &str) -> bool {
+        self.peer_certificate().is_some_and(|certificate| names::is_for(certificate, host))
+    }
+
+    /// Whether the certificate of the other side has the same alternative names as the one with
+    /// which `own` dials. Both may have none.
+    #[must_use]
+    pub fn peer_is_named_like(&self, own: &crate::ClientTls) -> bool {
+        self.peer_certificate().is_some_and(|it| names::alternative(it) == own.alternative_names)
+    }
+
+    fn peer_certificate(&self) -> Option<&rustls::pki_types::CertificateDer<'_>> {
+        self.tls.peer_certificates()?.first().filter(|_| !self.is_handshaking())
     }
 
     /// The common name in the certificate of the other side, after the handshake.
     #[must_use]
     pub fn peer_common_name(&self) -> Option<String> {
-        names::common(self.tls.peer_certificates()?.first().filter(|_| !self.is_handshaking())?)
+        names::common(self.peer_certificate()?)
     }
 
     /// Sends `close_notify`. After `WouldBlock`, the caller must call [`Session::flush`].

@@ -465,7 +465,12 @@ fn tls_1_2_is_only_for_clients() {
             .with_root_certificates(read_authorities(&handles.disk, Path::new("/ca.pem")).unwrap())
             .with_client_auth_cert(chain, key)
             .unwrap();
-        let old = ClientTls { config: Arc::new(config), name: None, called: BTreeMap::new() };
+        let old = ClientTls {
+            config: Arc::new(config),
+            name: None,
+            called: BTreeMap::new(),
+            alternative_names: Default::default(),
+        };
         let mut client = old.connect("beach.example:7400").unwrap();
         let mut server = pair(&handles, name).1;
         let shaken = shake(&mut client, &mut server, &mut [End::default(), End::default()]);
@@ -489,7 +494,12 @@ fn key_exchange_uses_p384_only_without_a_choice() {
                 .with_root_certificates(roots)
                 .with_client_auth_cert(chain, key)
                 .unwrap();
-            let tls = ClientTls { config: Arc::new(config), name: None, called: BTreeMap::new() };
+            let tls = ClientTls {
+                config: Arc::new(config),
+                name: None,
+                called: BTreeMap::new(),
+                alternative_names: Default::default(),
+            };
             let mut client = tls.connect("beach.example:7400").unwrap();
             let mut server = pair(&handles, None).1;
             shake(&mut client, &mut server, &mut [End::default(), End::default()]).unwrap();

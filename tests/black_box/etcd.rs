@@ -11,6 +11,7 @@ mod leases;
 mod libraries;
 mod logins;
 mod misbehaving;
+mod native_writes;
 mod outages;
 mod probes;
 mod ranges;

@@ -111,3 +111,37 @@ fn http_connection_with_several_requests() {
     client.assert_closed();
     daemon.assert_well();
 }
+
+/// Guarantee: E4
+#[test]
+fn body_of_a_request_with_any_method_is_no_command() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(&dir.path().join("data"), &[]);
+    for method in ["patch", "Report", "m-search", "get", "put"] {
+        let head = "/ HTTP/1.1\r\nHost: page.example\r\nOrigin: http://page.example";
+        let request = format!("{method} {head}\r\nContent-Length: 15\r\n\r\n\nPUT a b\nQUIT\n\n");
+        let answer = first_line(&netcat(daemon.listen, request.as_bytes()));
+        assert!(answer.starts_with("HTTP/1.1 4"), "{method}: {answer}");
+    }
+    assert_eq!(daemon.connect().dump(), []);
+}
+
+#[test]
+fn status_under_a_foreign_host_is_for_probes_but_not_for_browsers() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(&dir.path().join("data"), &[]);
+    for (port, path) in
+        [(daemon.http, "/status"), (daemon.http, "/metrics"), (daemon.listen, "/metrics")]
+    {
+        for (host, agent, status) in [
+            ("page.example", "Mozilla/5.0\r\nAccept-Language: en", 421),
+            ("localhost", "Mozilla/5.0\r\nAccept-Language: en", 200),
+            ("beach.svc", "Prometheus/3.0", 200),
+        ] {
+            let headers = format!("Host: {host}\r\nUser-Agent: {agent}\r\nConnection: close");
+            let request = format!("GET {path} HTTP/1.1\r\n{headers}\r\n\r\n");
+            let answer = first_line(&netcat(port, request.as_bytes()));
+            assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{request}{answer}");
+        }
+    }
+}

@@ -40,6 +40,7 @@ mod leases;
 mod lifecycle;
 mod lost_directory;
 mod metrics;
+mod modes;
 mod monitor;
 mod netcat;
 mod overload;

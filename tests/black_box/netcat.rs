@@ -97,23 +97,14 @@ fn node_with_keys() -> Beachd {
 }
 
 #[test]
-fn star_in_a_text_scan_adds_only_a_hint() {
+fn option_in_a_text_scan_adds_a_hint() {
     let node = node_with_keys();
     let ask = |line: &str| {
         let reply = netcat(node.listen.parse().unwrap(), format!("{line}\r\n").as_bytes());
         String::from_utf8(reply).unwrap()
     };
-    let hint = "hint=\"SCAN has no wildcards; for this prefix, type SCAN user/ user0\"";
-    for options in ["", " LIMIT 9", " REVERSE"] {
-        let quoted = ask(&format!("SCAN \"user/*\"{options}"));
-        assert_eq!(ask(&format!("SCAN user/*{options}")), format!("{} {hint}\n", quoted.trim()));
-    }
-    for line in ["SCAN *", "SCAN zz*", "SCAN --prefix a"] {
-        assert!(ask(line).contains(" hint="), "{line}");
-    }
-    for line in
-        ["SCAN dns/*", "SCAN user/* z", "SCAN user/", "SCAN user/* LIMIT 1", "SCAN --prefix z"]
-    {
+    assert!(ask("SCAN --prefix a").contains(" hint="));
+    for line in ["SCAN zz*", "SCAN user/* z", "SCAN user/", "SCAN --prefix z"] {
         assert!(!ask(line).contains(" hint="), "{line}");
     }
 }
@@ -184,4 +175,26 @@ fn frame_tools_read_the_dumps_of_the_specification() {
         }
     }
     assert!(dumps > 100, "{dumps}");
+}
+
+#[test]
+fn scan_with_a_star_lists_the_prefix() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = testkit::Daemon::start(&dir.path().join("data"), &[]);
+    for key in ["a*", "ab", "user/1", "user/2", "users"] {
+        daemon.connect().put(key.as_bytes(), b"v").written();
+    }
+    for (command, keys, rest) in [
+        ("SCAN user/*", "user/1 user/2", "count=2 snapshot=6"),
+        ("SCAN user/* LIMIT 1", "user/1", "count=1 snapshot=6 end=user0 more=user/1\\x00"),
+        ("SCAN user/* LIMIT 1 REVERSE", "user/2", "count=1 snapshot=6 start=user/ more=user/2"),
+        ("SCAN \"a*\" LIMIT 3", "a* ab user/1", "count=3 snapshot=6 more=user/1\\x00"),
+    ] {
+        let reply = testkit::netcat(daemon.listen, format!("{command}\nQUIT\n").as_bytes());
+        let reply = String::from_utf8(reply).expect("text");
+        let entries =
+            reply.lines().filter_map(|line| line.strip_prefix("ENTRY ")?.split(' ').next());
+        assert_eq!(Vec::from_iter(entries).join(" "), keys, "{reply}");
+        assert!(reply.contains(&format!("END {rest}\n")), "{reply}");
+    }
 }

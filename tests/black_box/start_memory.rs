@@ -48,26 +48,26 @@ fn write_all(wire: &mut Wire, batches: &[WriteBatch]) {
     pipeline(wire, &batches.iter().map(write).collect::<Vec<_>>());
 }
 
+/// Opens sessions, each of which keeps a full window of outcomes.
+fn fill_sessions(daemon: &Daemon, count: usize) {
+    let mut wire = daemon.connect();
+    for _ in 0..count {
+        let session = wire.register();
+        let write = |sequence| {
+            let mut batch = batch_of(&[(b"key", b"")]);
+            batch.set_client(session, sequence, 1);
+            batch
+        };
+        write_all(&mut wire, &(1..=u64::from(MAX_SESSION_WINDOW)).map(write).collect::<Vec<_>>());
+    }
+}
+
 /// Guarantee: M12
 #[test]
 #[ignore = "long"]
 fn start_with_full_sessions() {
-    check_start(&SMALL, |daemon| {
-        // As many as one connection without a login may begin.
-        let mut wire = daemon.connect();
-        for _ in 0..MAX_NEW_SESSIONS / 2 {
-            let session = wire.register();
-            let write = |sequence| {
-                let mut batch = batch_of(&[(b"key", b"")]);
-                batch.set_client(session, sequence, 1);
-                batch
-            };
-            write_all(
-                &mut wire,
-                &(1..=u64::from(MAX_SESSION_WINDOW)).map(write).collect::<Vec<_>>(),
-            );
-        }
-    });
+    // As many as one connection without a login may begin.
+    check_start(&SMALL, |daemon| fill_sessions(daemon, MAX_NEW_SESSIONS as usize / 2));
 }
 
 /// Guarantee: M12
@@ -126,4 +126,17 @@ fn start_with_many_tables() {
         }
         assert!(testkit::metric(daemon, "beachd_flushes_total") >= 50.0);
     });
+}
+
+#[test]
+fn outcomes_of_sessions_stay_out_of_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    let daemon = Daemon::start(&data, &SMALL);
+    let empty = daemon.peak_bytes();
+    fill_sessions(&daemon, 400);
+    assert!(daemon.terminate().0.success());
+    // In memory, these 100,000 outcomes would need 18 MiB.
+    let full = Daemon::start(&data, &SMALL).peak_bytes();
+    assert!(full < empty + (8 << 20), "{} KiB, and {} KiB when empty", full >> 10, empty >> 10);
 }

@@ -5,7 +5,9 @@ mod table;
 use crate::etcd::run_etcd;
 use crate::load::Habits;
 use crate::upgrade::{LAST, build, roll, upgrade_under_load};
+use std::process::Stdio;
 use std::sync::Mutex;
+use testkit::cluster::Cluster;
 use testkit::{beachd_program, has_program, or_skip};
 
 /// One test's load must not cause elections during the other's member changes.
@@ -36,4 +38,34 @@ fn starts_and_member_changes_keep_working() {
     let Some(old) = or_skip(build(LAST)) else { return };
     let failures = table::compare(&old, beachd_program());
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+/// The last release refuses the data at its start, and does not apply entries by its old rules.
+#[test]
+#[ignore = "it builds beachd of an earlier commit"]
+fn first_plain_write_after_the_upgrade_ends_the_way_back() {
+    let _alone = ALONE.lock();
+    let Some(old) = or_skip(build(LAST)) else { return };
+    let mut cluster = Cluster::prepared(1);
+    for (program, is_old) in [(Some(&old), true), (None, false), (Some(&old), true), (None, false)]
+    {
+        cluster.nodes[0].program = program.cloned();
+        cluster.spawn(1);
+        cluster.wait_ready(&[1]);
+        let mut client = testkit::client(cluster.node(1).listen);
+        client.txn().put(b"by-txn", b"").commit().unwrap();
+        if is_old {
+            client.put(b"plain", b"").unwrap();
+        }
+        cluster.terminate(1);
+    }
+
+    cluster.spawn(1);
+    cluster.wait_ready(&[1]);
+    cluster.put(b"plain", b"new");
+    cluster.terminate(1);
+    cluster.nodes[0].program = Some(old);
+    let output = cluster.node(1).command(&[]).stderr(Stdio::piped()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("newer"), "{said}");
 }

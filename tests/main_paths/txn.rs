@@ -32,10 +32,10 @@ fn transactions_in_netcat() {
 PUT
 PUT
 READ count=1
-  ENTRY tide low seq=3 version=2 created=2
+  ENTRY tide low seq=3 version=3 created=2
 END then seq=3
 READ count=1
-  ENTRY tide low seq=3 version=2 created=2
+  ENTRY tide low seq=3 version=3 created=2
 READ count=1 more=true
   ENTRY surf/1 \"\" seq=3 version=1 created=3
 END else seq=3

@@ -3,9 +3,10 @@
 
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_CREATION, FLAG_LARGE_TXN,
-    FLAG_MANY_LOGINS, FLAG_NEW_HISTORY, FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, FLAG_TIMELINE,
-    RESERVED_KEY_PREFIX, check_bound_len, check_key_len, check_range, check_session,
-    check_value_len, kind, range_delete_cost,
+    FLAG_LEASE_USER, FLAG_MANY_LOGINS, FLAG_NEW_HISTORY, FLAG_RANGE_DELETES, FLAG_SESSION_SHARES,
+    FLAG_TIMELINE, FLAG_TOMBSTONES, FLAGS_CREATION_RULES, FLAGS_RULES, RESERVED_KEY_PREFIX,
+    check_bound_len, check_key_len, check_range, check_session, check_value_len, kind,
+    range_delete_cost,
 };
 use crate::SequenceNumber;
 use crate::access::Secret;
@@ -103,10 +104,12 @@ impl<'a> BatchRef<'a> {
         expect("version", bytes[0].into(), BATCH_VERSION.into())?;
         let optional = match bytes[BATCH_HEADER_BYTES..] {
             [kind::NO_OP, ..] if bytes[1] & !FLAG_CREATION == FLAG_TIMELINE => bytes[1],
+            [kind::NO_OP, ..] if matches!(bytes[1], FLAGS_RULES | FLAGS_CREATION_RULES) => bytes[1],
             [kind::NO_OP] if bytes[1] == FLAG_MANY_LOGINS => FLAG_MANY_LOGINS,
             [kind::NO_OP] => FLAG_CONDITIONS | FLAG_SESSION_SHARES | FLAG_CREATION,
-            [kind::TXN, ..] if bytes[1] & FLAG_CONDITIONS == 0 => FLAG_LARGE_TXN,
+            [kind::TXN, ..] if bytes[1] & FLAG_CONDITIONS == 0 => FLAG_LARGE_TXN | FLAG_LEASE_USER,
             [kind::MEMBERSHIP, ..] if bytes[1] == FLAG_NEW_HISTORY => FLAG_NEW_HISTORY,
+            _ if bytes[1] & FLAG_RANGE_DELETES != 0 => FLAG_CONDITIONS | FLAG_TOMBSTONES,
             _ => FLAG_CONDITIONS,
         };
         expect("flags", (bytes[1] & !(optional | FLAG_RANGE_DELETES)).into(), 0)?;
@@ -140,9 +143,9 @@ impl<'a> BatchRef<'a> {
             range_deletes += usize::from(bytes[offset] == kind::DELETE_RANGE);
             offset = next;
         }
-        if suffix_bytes(bytes[1]) > 0 {
+        if suffix_bytes(bytes) > 0 {
             expect("operations", ops.into(), 1)?;
-            offset += suffix_bytes(bytes[1]);
+            offset += suffix_bytes(bytes);
             if offset > bytes.len() {
                 return Err(BatchError::Truncated { offset: bytes.len() });
             }
@@ -171,8 +174,12 @@ impl<'a> BatchRef<'a> {
     }
 
     /// Refuses what a client may not send: a batch with neither operations nor conditions, internal
-    /// kinds, and reserved keys.
+    /// kinds and flags, and reserved keys.
     pub fn check_user(&self) -> Result<(), BatchError> {
+        if self.wants_tombstones() {
+            let found = FLAG_TOMBSTONES.into();
+            return Err(BatchError::Header { field: "flags", found, expected: 0 });
+        }
         if self.is_empty() && !self.has_conditions() {
             return Err(BatchError::Empty);
         }
@@ -261,7 +268,15 @@ impl<'a> BatchRef<'a> {
     /// Whether it contains a [large transaction](super::WriteBatch::large_txn).
     #[must_use]
     pub const fn is_large_txn(&self) -> bool {
-        self.bytes[1] & FLAG_LARGE_TXN != 0
+        self.bytes[1] & !FLAG_LEASE_USER == FLAG_LARGE_TXN
+    }
+
+    /// The name of the user of a transaction that may attach keys to a lease without an owner. The
+    /// apply step checks this user's right to the other keys of the lease.
+    #[must_use]
+    pub fn lease_user(&self) -> Option<&'a [u8]> {
+        let (_, suffix) = self.bytes.split_at(self.bytes.len() - suffix_bytes(self.bytes));
+        suffix.split_last().filter(|_| self.is_txn()).map(|(_, name)| name)
     }
 
     /// The encoded bytes.
@@ -304,14 +319,31 @@ impl<'a> BatchRef<'a> {
     /// Whether users have equal shares of the sessions from this entry on.
     #[must_use]
     pub const fn begins_session_shares(&self) -> bool {
-        self.bytes[1] & FLAG_SESSION_SHARES != 0
+        self.bytes[1] & FLAG_SESSION_SHARES != 0 && self.bytes[self.ops_at] == kind::NO_OP
     }
 
     /// Whether a user may have many login tokens from this entry on.
     #[doc(hidden)]
     #[must_use]
     pub const fn begins_many_logins(&self) -> bool {
-        self.bytes[1] & FLAG_MANY_LOGINS != 0
+        self.bytes[1] == FLAG_MANY_LOGINS
+    }
+
+    /// The features whose [rules](super::WriteBatch::rules) begin with this entry.
+    #[must_use]
+    pub fn rules(&self) -> u64 {
+        match self.bytes[1] {
+            FLAGS_RULES | FLAGS_CREATION_RULES => {
+                BigEndian::read_u64(&self.bytes[BATCH_HEADER_BYTES + 1..])
+            }
+            _ => 0,
+        }
+    }
+
+    /// Whether the leader has marked its range deletes, so that small ranges get tombstones.
+    #[must_use]
+    pub const fn wants_tombstones(&self) -> bool {
+        self.has_range_deletes() && self.bytes[1] & FLAG_TOMBSTONES != 0
     }
 
     /// Whether it is the [first entry](super::WriteBatch::creation) of a new cluster.
@@ -402,7 +434,7 @@ impl<'a> BatchRef<'a> {
     /// The operations, in order. The i-th gets the batch's first sequence number + i.
     #[must_use]
     pub const fn ops(&self) -> Ops<'a> {
-        let (bytes, _) = self.bytes.split_at(self.bytes.len() - suffix_bytes(self.bytes[1]));
+        let (bytes, _) = self.bytes.split_at(self.bytes.len() - suffix_bytes(self.bytes));
         Ops { bytes, offset: self.ops_at }
     }
 
@@ -452,11 +484,16 @@ fn is_single_put(bytes: &[u8]) -> bool {
         && matches!(decode_put(bytes, BATCH_HEADER_BYTES), Ok((_, end)) if end == bytes.len())
 }
 
-/// The bytes after the last operation of a batch with these flags.
-const fn suffix_bytes(flags: u8) -> usize {
-    match flags {
+/// The bytes after the last operation of a batch with a valid header.
+const fn suffix_bytes(batch: &[u8]) -> usize {
+    match batch[1] {
+        0 => 0,
+        flags if flags & FLAG_LEASE_USER != 0 && batch[BATCH_HEADER_BYTES] == kind::TXN => {
+            1 + batch[batch.len() - 1] as usize
+        }
         FLAG_NEW_HISTORY => NewHistory::BYTES,
         FLAG_TIMELINE => TimeMark::BYTES,
+        FLAGS_RULES | FLAGS_CREATION_RULES => size_of::<u64>(),
         _ => 0,
     }
 }

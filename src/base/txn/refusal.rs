@@ -35,6 +35,9 @@ pub enum TxnRefusal {
         "the transaction reads a snapshot above the last sequence number, {0}; nothing was changed"
     )]
     SnapshotTooNew(SequenceNumber),
+    /// A put names a lease without an owner, and the user may not write all keys of this lease.
+    #[error("lease {0} has keys that the user may not write; nothing was changed")]
+    ForeignLease(LeaseId),
 }
 
 impl TxnRefusal {
@@ -47,6 +50,7 @@ impl TxnRefusal {
             Self::NoKey => (4, 0),
             Self::SnapshotTooOld(seq) => (5, seq.0),
             Self::SnapshotTooNew(seq) => (6, seq.0),
+            Self::ForeignLease(id) => (7, id.0),
         };
         out.push(kind);
         varint::put_u64(out, number);
@@ -64,6 +68,7 @@ impl TxnRefusal {
             (4, 0) => Some(Self::NoKey),
             (5, seq) => Some(Self::SnapshotTooOld(SequenceNumber(seq))),
             (6, seq) => Some(Self::SnapshotTooNew(SequenceNumber(seq))),
+            (7, id) => Some(Self::ForeignLease(LeaseId(id))),
             _ => None,
         }
     }

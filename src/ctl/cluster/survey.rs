@@ -28,6 +28,7 @@ fn documents(client: &mut Client) -> Result<Answer, ClientError> {
         stats: fetch(client, Client::stats)?,
         members: fetch(client, Client::members)?,
         clients: None,
+        users: None,
         refusal: None,
         earlier: None,
     })
@@ -36,7 +37,8 @@ fn documents(client: &mut Client) -> Result<Answer, ClientError> {
 /// The same, and then the document about the clients.
 fn documents_and_clients(client: &mut Client) -> Result<Answer, ClientError> {
     let answer = documents(client)?;
-    Ok(Answer { clients: fetch(client, clients_once).ok(), ..answer })
+    let clients = fetch(client, clients_once).ok();
+    Ok(Answer { clients, users: fetch(client, Client::users).ok(), ..answer })
 }
 
 /// [`Answer::ahead_ms`], from the local times at which STATUS was sent and its reply received.

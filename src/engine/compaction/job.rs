@@ -3,7 +3,8 @@
 //!
 //! The job merges its inputs, drops the versions that [`Keep`] rejects, and writes sstables of the
 //! output level. An output always ends between two user keys, for one of these reasons:
-//! - It has reached its full size.
+//! - It has reached its full size, or its index a quarter of that. Long keys may compress well in
+//!   the data, but the index is in memory and uncompressed.
 //! - It has reached half that size, at the border of a *grandparent*: an sstable in the level
 //!   below.
 //! - It overlaps so many grandparents that its own compaction would be too large.
@@ -22,6 +23,7 @@ use super::super::level_iter::LevelIter;
 use super::super::manifest::remove_or_warn;
 use super::super::merge::{Merge, Source};
 use super::super::options::TableFormat;
+use super::super::owned_keys::OwnedKeys;
 use super::super::range_delete::RangeDeletes;
 use super::super::table_dir::TableDir;
 use super::super::version::{LiveTable, Tables, Version};
@@ -40,6 +42,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const STEP: u64 = 1_024;
 /// The free space is measured after at least this many bytes of output.
 const MEASURE_BYTES_MIN: u64 = 4_096;
+/// An index of this size never ends an output.
+const INDEX_BYTES_MIN: u64 = 256 << 10;
 /// The newer sstables are read entry by entry for this long before they are searched for a key.
 const STEPS_BEFORE_SEEK: usize = 8;
 
@@ -65,6 +69,8 @@ pub(crate) struct CompactJob {
     pub row_horizon: SequenceNumber,
     /// The range deletes that were live: those up to the horizon are applied.
     pub deletes: Arc<RangeDeletes>,
+    /// Foreign keys are omitted.
+    pub owned: Option<OwnedKeys>,
     /// File numbers for its outputs.
     pub numbers: Range<u64>,
     pub table_bytes: u64,
@@ -219,7 +225,8 @@ fn merge(
         }
         let Some((key, trailer)) = merge.key() else { break };
         merged_bytes += entry_bytes(&merge);
-        let verdict = if newer.hides(key).map_err(Fault::Input)? {
+        let is_foreign = job.owned.as_ref().is_some_and(|owned| owned.is_foreign(key));
+        let verdict = if is_foreign || newer.hides(key).map_err(Fault::Input)? {
             Verdict::Hidden
         } else {
             keep.judge(key, trailer, || {
@@ -434,6 +441,7 @@ impl Outputs<'_> {
         let bytes = builder.data_bytes();
         let most = self.job.table_bytes;
         bytes >= most
+            || builder.index_key_bytes() >= (most / 4).max(INDEX_BYTES_MIN)
             || (self.grandparents.crossed && bytes >= most / 2)
             || self.grandparents.overlap > self.job.most_overlap
     }

@@ -224,6 +224,7 @@ impl Compaction {
             horizon,
             row_horizon: cx.row_horizon(),
             deletes: Arc::clone(cx.range_deletes.all()),
+            owned: cx.durably_owned().cloned(),
             numbers: numbers.clone(),
             table_bytes,
             spare_bytes: self.picker.spare_bytes(cx, live_bytes),

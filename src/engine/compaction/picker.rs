@@ -173,7 +173,7 @@ impl Picker {
     pub(super) fn next_task(&mut self, cx: &mut Context, waits: bool) -> Option<Task> {
         // Covered sstables are dropped without being read.
         if self.may_compact(cx)
-            && let Some(pick) = self.view(cx).covered()
+            && let Some(pick) = self.view(cx).covered(cx.durably_owned())
         {
             return Some(Task::Compact(pick));
         }

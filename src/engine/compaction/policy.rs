@@ -65,6 +65,7 @@
 //! A policy is deterministic: the same [`View`] yields the same pick.
 
 use super::super::edit::MAX_LEVELS;
+use super::super::owned_keys::OwnedKeys;
 use super::super::range_delete::RangeDeletes;
 use super::super::version::{LiveTable, Tables, Version};
 use beachdb_base::SequenceNumber;
@@ -651,14 +652,16 @@ impl View<'_> {
     }
 
     /// The next sstables, all of one level, in which range deletes hide all entries from all
-    /// readers. They need not be readable.
-    pub(super) fn covered(&self) -> Option<Pick> {
-        if self.range_deletes.is_empty() {
+    /// readers, or that have only foreign keys. They need not be readable.
+    pub(super) fn covered(&self, owned: Option<&OwnedKeys>) -> Option<Pick> {
+        if self.range_deletes.is_empty() && owned.is_none() {
             return None;
         }
 
-        let is_covered =
-            |t: &&Arc<LiveTable>| self.range_deletes.hide_all_of(&t.meta, self.horizon.0);
+        let is_covered = |t: &&Arc<LiveTable>| {
+            self.range_deletes.hide_all_of(&t.meta, self.horizon.0)
+                || owned.is_some_and(|owned| owned.has_none_of(&t.meta))
+        };
         for level in 0..MAX_LEVELS {
             let sstables = self.version.level(level).iter().filter(is_covered);
             let upper: Vec<_> = sstables.take(MAX_COVERED_TABLES).cloned().collect();

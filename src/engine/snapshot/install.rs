@@ -34,7 +34,11 @@ pub struct SnapshotFiles {
     checked: Checked,
     /// Keeps the engine from removing the files.
     alive: Arc<()>,
+    add_row: AddRow,
 }
+
+/// Adds the next row under the reserved prefix to those that the owner gets after an install.
+pub type AddRow = fn(&mut InternalRows, (Vec<u8>, Bytes));
 
 /// The sstables that are complete, checked, and durable, with their local file numbers and keys.
 type Checked = Arc<Mutex<Vec<TableMeta>>>;
@@ -85,7 +89,7 @@ impl SnapshotFiles {
         let numbers = cx.versions.take_numbers(body.tables.len() as u64);
         let place = Place { dir: cx.dir.clone(), first_number: numbers.start };
         let alive = cx.unused.guard(numbers);
-        Ok(Self { place, body, written: 0, checked: Arc::default(), alive })
+        Ok(Self { place, body, written: 0, checked: Arc::default(), alive, add_row: Vec::push })
     }
 
     /// The description of the snapshot.
@@ -141,9 +145,15 @@ impl SnapshotFiles {
         WriteJob { place, checked, pieces, fault: None }
     }
 
+    /// Lets the owner condense the rows while they are read, if they would not fit in memory.
+    #[must_use]
+    pub fn condensing_rows(self, add_row: AddRow) -> Self {
+        Self { add_row, ..self }
+    }
+
     /// Stages the files, which were checked as they came. Blocks on the disk.
     fn stage(self) -> Result<Box<Staged>, InstallFault> {
-        let Self { place, body, written, checked, alive } = self;
+        let Self { place, body, written, checked, alive, add_row } = self;
 
         // 1. Make every check before the first rename, so that a refused snapshot leaves only
         //    temporary files.
@@ -175,8 +185,11 @@ impl SnapshotFiles {
 
         // 3. Read the internal rows in this job, because the loop needs them and must not block.
         let version = Version::new(state.tables.values().map(|meta| place.dir.sstable(meta)));
-        let rows = read_internal_rows(&Memtable::new(), Vec::new(), &version, state.last_seq)
-            .collect::<Result<_, _>>()?;
+        let mut rows = InternalRows::new();
+        for row in read_internal_rows(&Memtable::new(), Vec::new(), &version, state.last_seq) {
+            // A slice would keep the value's whole block in memory.
+            add_row(&mut rows, row.map(|(key, value)| (key, Bytes::copy_from_slice(&value)))?);
+        }
         Ok(Box::new(Staged { state: Arc::new(state), version, rows, _alive: alive }))
     }
 }

@@ -179,3 +179,14 @@ fn count_matches_a_model_with_hot_keys() {
         assert_eq!(keys, expected, "at {seq}");
     }
 }
+
+#[test]
+fn long_keys_leave_the_index_small() {
+    let mut rig = Rig::with(1, EngineOptions { memtable_bytes: 64 << 20, ..options() });
+    for n in 0..2_000 {
+        rig.write(&[(&format!("{n:04000}"), Some(&"v".repeat(50)))]);
+    }
+    rig.rewrite_all();
+    let blocks = rig.blocks_of(|| assert_eq!(rig.scan(ScanOptions::default()).len(), 2_000));
+    assert!((1..100).contains(&blocks), "{blocks} blocks have a key of 4 KB in the index");
+}

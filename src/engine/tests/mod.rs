@@ -15,6 +15,7 @@ mod levels;
 mod manifests;
 mod open_crash;
 mod opening;
+mod owned_keys;
 mod ranges;
 mod reclaim;
 mod rows;

@@ -15,8 +15,17 @@ static WITHHELD: AtomicU32 = AtomicU32::new(0);
 /// All threads share the umask, so these two regain their permissions after they are created.
 pub fn tighten_umask() {
     let mask = umask(Mode::S_IRWXG | Mode::S_IRWXO);
-    umask(mask | Mode::S_IRWXO);
-    WITHHELD.fetch_or(u32::from(!mask.bits() as u8) & 0o007, Ordering::Relaxed);
+    umask(mask | Mode::S_IRWXG | Mode::S_IRWXO);
+    WITHHELD.fetch_or(u32::from(!mask.bits() as u8) & 0o077, Ordering::Relaxed);
+}
+
+/// If the group may read this file, new files get the group's permissions of the original umask.
+pub fn share_with_group_like(file: &Path) {
+    if fs::metadata(file).is_ok_and(|file| file.permissions().mode() & 0o040 != 0) {
+        let group = WITHHELD.load(Ordering::Relaxed) & 0o070;
+        let mask = umask(Mode::S_IRWXG | Mode::S_IRWXO);
+        umask(mask - Mode::from_bits_truncate(group as _));
+    }
 }
 
 /// The permissions of a file that was created with `mode`, if the original umask had applied.

@@ -13,7 +13,6 @@
 use super::own_logins::OwnLogins;
 use crate::call::Call;
 use crate::messages::{Permission, StoredRole, StoredUser, UserAddOptions};
-use crate::users::ROOT_USER;
 use crate::{Status, login, roles};
 use base64::Engine;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
@@ -150,12 +149,16 @@ impl StoredAccess {
             roles.into_iter().map(|(name, role)| (name, roles::permissions(&role))).collect();
         let mut stored = Self::default();
         stored.own.is_required = required;
+        // Logins stay on even if nobody can log in to etcd, because etcd would serve anybody.
+        stored.is_enabled = required || call.view().requires_login;
+        let mut locked_out = Vec::new();
         for user in users {
             let (account, _) = login::inputs(call, &user.name).await?;
             let verifier = account.map_or(Verifier::NOBODY, |account| account.verifier);
             let own =
                 without_rights(&user.name, user.has_token.then_some(verifier), user.certificate);
             let hash = hash_for_etcd(&own);
+            locked_out.extend((!own.can_log_in_to_etcd()).then(|| user.name.clone()));
             stored.own.users.insert(user.name.clone(), own);
 
             let mut own_roles = user.roles.clone();
@@ -171,15 +174,18 @@ impl StoredAccess {
             }
             own_roles.sort();
 
-            // Nobody could manage an etcd whose root cannot log in.
-            let can_log_in = hash != PLACEHOLDER || !user.has_token;
-            stored.is_enabled |= required && user.name == ROOT_USER && user.admin && can_log_in;
             stored.users.push(StoredUser {
                 password: show_hash(hash),
                 roles: own_roles,
                 options: Some(UserAddOptions { no_password: !user.has_token }),
                 name: user.name,
             });
+        }
+        if stored.is_enabled && !locked_out.is_empty() {
+            log::warn!(
+                "snapshot: some users could not log in to etcd; before a move back, run etcdctl user passwd for each users={:?}",
+                locked_out.join(",")
+            );
         }
         stored.users.sort_by(|a, b| a.name.cmp(&b.name));
         for (name, mut permissions) in roles {

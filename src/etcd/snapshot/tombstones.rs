@@ -49,7 +49,7 @@ impl Tombstones {
         for (start, end) in ranges {
             let end = end.unwrap_or_default();
             if let Some(start) = start.filter(|start| end.is_empty() || *start < end) {
-                let read = Read::all((start, Some(end)), revision.prev());
+                let read = Read::before((start, Some(end)), revision);
                 all.add_range(call, Read { keys_only: true, ..read }).await?;
             }
         }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::internal::Host;
-use crate::types::{FEATURE_DENSE_TABLES, FEATURE_TIMELINE, FEATURES, LOG_FEATURES};
+use crate::types::{FEATURE_DENSE_TABLES, FEATURE_TIMELINE, FEATURES, LOG_FEATURES, RULE_FEATURES};
 use beachdb_env::OpenMode;
 use beachdb_env::sim::SimClock;
 use beachdb_sstable::{Compression, Table};
@@ -37,7 +37,7 @@ fn dense_tables_wait_for_every_member() {
     let (mut cluster, leader) = Cluster::with_leader(3, only_flushes);
     let follower = cluster.another(leader);
     cluster.link(leader, follower, LOG_FEATURES & !FEATURE_DENSE_TABLES);
-    assert_eq!(next_format(&mut cluster, leader), 1);
+    assert_eq!(next_format(&mut cluster, leader), 2);
     cluster.link(leader, follower, LOG_FEATURES);
     assert_eq!(next_format(&mut cluster, leader), 4);
 }
@@ -53,8 +53,9 @@ fn default_compression_waits_for_dense_tables() {
 }
 
 #[test]
-fn flushes_of_an_upgraded_cluster_allow_a_downgrade() {
+fn flushes_of_a_mixed_cluster_allow_a_downgrade() {
     let (mut cluster, leader) = Cluster::upgraded(3, only_flushes);
+    cluster.link(leader, cluster.another(leader), LOG_FEATURES & !RULE_FEATURES);
     assert_eq!(next_format(&mut cluster, leader), 1);
 }
 

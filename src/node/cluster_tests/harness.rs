@@ -125,7 +125,7 @@ impl Cluster {
             }
         };
         let mut cluster = Self::of(nodes, change);
-        link_all(&mut cluster, lacked);
+        link_all(&mut cluster, lacked | crate::types::RULE_FEATURES);
         let leader = cluster.elect();
         link_all(&mut cluster, 0);
         (cluster, leader)

@@ -419,10 +419,30 @@ fn lease_ends_on_a_full_disk() {
     cluster.txn(leader, &then(vec![leased("k", id)])).unwrap();
     cluster.fill_disk(leader, true);
     cluster.run_until(10_000, |cluster| cluster.node(leader).is_read_only());
-    let origin = cluster.send_renewal(leader, id);
-    assert_eq!(leases(cluster.answer(leader, origin)), Err(ErrorCode::NoSpace));
     cluster.run_until(30_000, |cluster| !cluster.has_lease(leader, id));
     assert_eq!(cluster.get(leader, "k"), None);
+}
+
+/// Guarantee: F1
+#[test]
+fn full_leader_renews_for_an_hour_and_still_deletes() {
+    let (mut cluster, leader) = Cluster::with_leader(1, space::with_reserve);
+    let id = cluster.grant(leader, 20_000);
+    cluster.txn(leader, &then(vec![leased("k", id)])).unwrap();
+    cluster.put(leader, "other", "v");
+    cluster.fill_disk(leader, true);
+    cluster.run_until(10_000, |cluster| cluster.node(leader).is_read_only());
+    for _ in 0..600 {
+        let origin = cluster.send_renewal(leader, id);
+        assert_eq!(leases(cluster.answer(leader, origin)).map(|reply| reply.leases.len()), Ok(1));
+        cluster.pass(6_000);
+    }
+    assert!(cluster.node(leader).is_read_only() && cluster.get(leader, "k").is_some());
+
+    let mut delete = WriteBatch::new();
+    delete.delete(b"other").unwrap();
+    let origin = cluster.send_batch(leader, &delete);
+    assert!(matches!(cluster.answer(leader, origin), Response::Written { .. }));
 }
 
 /// Guarantee: L4
@@ -617,4 +637,57 @@ fn renewal_does_not_wait_for_the_round_before_it() {
     for renewal in renewals {
         assert_eq!(leases(cluster.answer(follower, renewal)).unwrap().leases[0].ttl_ms, 60_000);
     }
+}
+
+/// Guarantee: L4
+#[test]
+fn lease_without_an_owner_needs_the_right_to_its_keys() {
+    use users::{add, ask, change, code, log_in, token};
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let id = cluster.grant(leader, 600_000);
+    cluster.txn(leader, &then(vec![leased("ann/1", id)])).unwrap();
+    let [root, ann, bob] = [101, 102, 103];
+    let node = cluster.another(leader);
+    for (conn, name) in [(root, "root"), (ann, "ann"), (bob, "bob")] {
+        change(&mut cluster, node, root, &add(name, conn == root, name));
+        assert_eq!(code(&log_in(&mut cluster, node, conn, name, &token(name))), None);
+    }
+    assert_eq!(code(&change(&mut cluster, node, root, &AccessChange::Require(true))), None);
+
+    let denied = Some(ErrorCode::PermissionDenied);
+    let revoke = Request::Lease(LeaseRequest::Revoke(id));
+    let attach = |key| WriteBatch::txn(&then(vec![leased(key, id)])).unwrap();
+    let ids = [id.0.to_be_bytes()];
+    for (conn, request, expected) in [
+        (bob, revoke, denied),
+        (bob, txn_request(&attach("bob/1")), denied),
+        (bob, Request::Lease(LeaseRequest::Renew(LeaseIds::new(&ids))), None),
+        (ann, txn_request(&attach("ann/2")), None),
+        // Now the lease has a key that Ann may not write.
+        (root, txn_request(&attach("secret")), None),
+        (ann, txn_request(&attach("ann/3")), denied),
+        (ann, revoke, denied),
+        (root, revoke, None),
+    ] {
+        assert_eq!(code(&ask(&mut cluster, node, conn, request)), expected, "{conn}: {request:?}");
+    }
+    cluster.same_state();
+}
+
+#[test]
+fn leases_that_expire_together_wait_for_flushes() {
+    let (mut cluster, node) = Cluster::with_leader(1, |config| config.memtable_bytes = 256 << 10);
+    let ids = Vec::from_iter((0..3).map(|_| cluster.grant(node, 20_000)));
+    for first in (0..3 * FULL).step_by(128) {
+        cluster.attach(node, ids[first / FULL], first..first + 128).unwrap();
+    }
+
+    // The end of a lease adds all its keys to the memtables.
+    cluster.hold(node, Lane::Flush, true);
+    cluster.pass(30_000);
+    let left = |cluster: &Cluster| ids.iter().filter(|id| cluster.has_lease(node, **id)).count();
+    assert!((1..3).contains(&left(&cluster)), "{} leases are left", left(&cluster));
+    cluster.hold(node, Lane::Flush, false);
+    cluster.run_until(10_000, |cluster| left(cluster) == 0);
+    assert_eq!(cluster.get(node, &long_key(0)), None);
 }

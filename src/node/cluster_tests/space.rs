@@ -327,7 +327,7 @@ fn idle_leader_of_a_crowded_disk_stops_proposing_floors() {
         config.segment_bytes = 64 << 10;
         config.reserve_bytes = 512 << 10;
     });
-    (0..100).for_each(|n| cluster.put(node, &format!("key-{n}"), &"x".repeat(8_000)));
+    (0..1_001).for_each(|n| cluster.put(node, &format!("key-{n}"), &"x".repeat(800)));
     let mut by_range = WriteBatch::new();
     by_range.delete_range(b"key-", b"key.").unwrap();
     cluster.send_batch(node, &by_range);

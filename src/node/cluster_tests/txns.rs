@@ -172,7 +172,7 @@ fn txn_that_cannot_be_judged_stops_apply_until_the_disk_works() {
     cluster.run_until(3_000, |c| c.node(alone).is_ready());
     let Response::Txn(result) = cluster.answer(alone, txn) else { panic!() };
     assert!(result.succeeded);
-    assert_eq!(cluster.txn_keys(alone)[&b"txn-a"[..]].0.version, 2);
+    assert_eq!(cluster.txn_keys(alone)[&b"txn-a"[..]].0.version, 3);
 }
 
 fn delete_each(start: &str, end: &str) -> TxnOp {

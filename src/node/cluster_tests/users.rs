@@ -607,3 +607,31 @@ fn whatever_breaks_no_stranger_gets_in_and_nobody_who_was_shut_out() {
         assert!(changes > 30, "{changes} changes");
     }
 }
+
+/// Guarantee: U1
+#[test]
+fn new_member_serves_no_state_from_before_its_addition() {
+    let (mut cluster, leader) = Cluster::with_leader(1, |_| {});
+    cluster.put(leader, "secret", "1");
+    (0..100).for_each(|n| cluster.put(leader, "filler", &n.to_string().repeat(20_000)));
+    change(&mut cluster, leader, ROOT, &add("root", true, ""));
+    log_in(&mut cluster, leader, ROOT, "root", &token("root"));
+    change(&mut cluster, leader, ROOT, &AccessChange::Require(true));
+
+    // The new member gets only the first entries.
+    cluster.join(2, 1);
+    cluster.hold(2, Lane::Log, true);
+    let replica = cluster.replica(2);
+    cluster.admin(leader, Admin::AddLearner(learner(replica))).unwrap();
+    cluster.cut_off(2);
+    cluster.driver(2).run_lane(Lane::Log);
+    cluster.hold(2, Lane::Log, false);
+    cluster.pass(100);
+    assert!(cluster.node(2).applied() > LogIndex(2) && !cluster.node(2).requires_login());
+
+    let stale = Request::StaleGet { key: b"secret", snapshot: SequenceNumber::ZERO };
+    assert_eq!(code(&ask(&mut cluster, 2, STRANGER, stale)), Some(ErrorCode::NotLeader));
+    cluster.heal();
+    cluster.run_until(10_000, |cluster| cluster.node(2).is_ready());
+    assert_eq!(code(&ask(&mut cluster, 2, STRANGER, stale)), Some(ErrorCode::Unauthenticated));
+}

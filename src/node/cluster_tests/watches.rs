@@ -55,7 +55,7 @@ impl Entries {
                 changes.push(match op {
                     Op::Put { key, value } => {
                         model.write(key, Some(value), seq);
-                        Change::put(copy(key), KeyVersion::first(seq), copy(value))
+                        Change::put(copy(key), KeyVersion::plain(seq), copy(value))
                     }
                     Op::Delete { key } => {
                         model.write(key, None, seq);
@@ -63,7 +63,14 @@ impl Entries {
                     }
                     Op::DeleteRange { start, end } => {
                         let is_gone = |key: &[u8]| key >= start && (end.is_empty() || key < end);
-                        model.keys.retain(|key, _| !is_gone(key));
+                        let gone: Vec<_> =
+                            model.keys.extract_if(.., |key, _| is_gone(key)).collect();
+                        if batch.wants_tombstones() {
+                            let kind = || ChangeKind::Delete;
+                            let keys = gone.into_iter().map(|(key, _)| key.into());
+                            changes.extend(keys.map(|key| Change { seq, key, kind: kind() }));
+                            continue;
+                        }
                         let kind = ChangeKind::DeleteRange { end: copy(end) };
                         Change { seq, key: copy(start), kind }
                     }

@@ -5,8 +5,9 @@ use crate::replica::machine::{
     self, Compacted, DiskRead, Lookup, MachineError, MachineOutcome, ReadFault, SeqLookup, Slice,
     SliceRange, SnapshotSink, SnapshotSource, Versioned, VersionedSlice,
 };
-use beachdb_base::batch::BatchRef;
+use beachdb_base::batch::{BatchRef, Tombstones};
 use beachdb_base::change::{Changes, ChangesOf};
+use beachdb_base::region::KeyRange;
 use beachdb_base::usage::{KeyCounts, Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term, txn};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
@@ -199,6 +200,10 @@ state_machine! {
         /// After an open or an install the owner sets the floor again before it calls
         /// [`StateMachine::maintain`].
         fn keep_history(&mut self, floor: Option<SequenceNumber>);
+        /// Frees all versions of the keys outside `range`, which are deleted and never read again.
+        fn keep_only(&mut self, _range: &KeyRange) {};
+        /// Starts to compact the sstables that have keys of `lost`.
+        fn free(&mut self, _lost: &KeyRange) {};
         /// The job that estimates the lowest floor at which the history has at most `budget_bytes`;
         /// `None` if it is known to be smaller.
         fn sample_history(&self, _budget_bytes: u64) -> Option<DiskRead<SequenceNumber>> {
@@ -216,6 +221,13 @@ state_machine! {
             &mut self, index: LogIndex, term: Term, user: Option<BatchRef<'_>>,
             internal: &[InternalOp]
         ) -> Applied;
+        /// Like [`StateMachine::apply`], for a batch whose small ranges get these tombstones.
+        fn apply_with_tombstones(
+            &mut self, index: LogIndex, term: Term, user: BatchRef<'_>, _tombstones: &Tombstones,
+            internal: &[InternalOp]
+        ) -> Applied {
+            self.apply(index, term, Some(user), internal)
+        };
         /// Applies the next entry, which contains a transaction. Its changes and those of the rows
         /// get one sequence number, if there are any. The result describes only `changes`.
         fn apply_txn(
@@ -232,16 +244,17 @@ state_machine! {
             );
             self.apply_txn(index, term, &plan.changes, internal)
         };
-        /// Makes further changes under the next sequence number, as a part of applying the last
+        /// Deletes ascending keys under the next sequence number, as a part of applying the last
         /// entry: nothing comes between the calls.
-        fn continue_entry(&mut self, changes: &[(Vec<u8>, txn::Change)], internal: &[InternalOp])
-            -> Applied;
+        fn continue_entry(&mut self, deleted: &[Bytes], internal: &[InternalOp]);
         /// Leaves out the sequence numbers up to `last`, as a part of applying the last entry:
         /// nothing comes between the two calls.
         fn skip_seqs(&mut self, last: SequenceNumber);
         /// From now on, only changes of keys take sequence numbers. A row carries the last one.
         /// After an open or an install, the owner calls this again.
         fn number_keys_only(&mut self) {};
+        /// From now on, the version of a plain put is its sequence number.
+        fn version_puts(&mut self) {};
     }
 
     Transfer {

@@ -136,8 +136,7 @@ pub(super) fn rewind(
     choice: &mut Option<Choice>,
 ) -> Result<State, RestoreError> {
     let engine = Engine::open_to_look(env, EngineOptions::new(source))?;
-    let rows = engine.internal_rows()?;
-    let replicated = Replicated::from_rows(MAX_SESSIONS, &rows)
+    let replicated = Replicated::of_engine(MAX_SESSIONS, &engine)
         .map_err(|error| RestoreError::of_source(from, error))?;
     let last = engine.last_seq();
     let floor = replicated.floor().unwrap_or(last).max(replicated.history_from());
@@ -154,7 +153,7 @@ pub(super) fn rewind(
         for entry in slice.entries.iter().filter(|it| !it.key.starts_with(RESERVED_KEY_PREFIX)) {
             let (version, created, lease) = (entry.version, entry.created, entry.lease);
             let version = KeyVersion { version, created, modified: entry.seq, lease };
-            match entry.is_of_txn {
+            match entry.is_of_txn || version.is_plain() {
                 true => load.put_versioned(&entry.key, version, 0, &entry.value)?,
                 false => load.put(&entry.key, entry.seq, &entry.value)?,
             }
@@ -163,8 +162,11 @@ pub(super) fn rewind(
     }
     add_leases(&mut load, from, replicated.leases().without_attachments(), last)?;
     let lease_rows = [RESERVED_KEY_PREFIX, &[LEASE_ROWS]].concat();
-    for (key, value) in rows.iter().filter(|(key, _)| !key.starts_with(&lease_rows)) {
-        load.put(key, last, value)?;
+    for row in engine.each_internal_row() {
+        let (key, value) = row?;
+        if !key.starts_with(&lease_rows) {
+            load.put(&key, last, &value)?;
+        }
     }
     Ok(load.finish(engine.applied(), last, last)?)
 }

@@ -16,7 +16,7 @@ pub fn lockout_advice(
 ) -> Option<&'static str> {
     // The start of the node reports files that cannot be read.
     let engine = Engine::open_to_look(env, EngineOptions::new(dir.join(ENGINE_DIR))).ok()?;
-    let rows = Replicated::from_rows(MAX_SESSIONS, &engine.internal_rows().ok()?).ok()?;
+    let rows = Replicated::of_engine(MAX_SESSIONS, &engine).ok()?;
     if !rows.users().are_required_with(logins) {
         return None;
     }

@@ -596,9 +596,8 @@ impl StoredState {
         let (image, is_cut) = read_log(env, &dir.join("raft"), applied, resumed)
             .map_err(|error| unreadable("raft log", error.into()))?;
         let installed = engine.installed_from_snapshot() == Some(applied);
-        let rows = engine.each_internal_row().map(|row| row.map_err(Into::into));
-        let replicated =
-            Replicated::read(MAX_SESSIONS, rows).map_err(|fault| unreadable("engine", fault))?;
+        let replicated = Replicated::of_engine(MAX_SESSIONS, &engine)
+            .map_err(|fault| unreadable("engine", fault))?;
 
         // The engine supersedes a log that a cut has made too short. An interrupted run may have
         // removed the evidence of the cut, but it has checked the log before.

@@ -2,6 +2,7 @@
 //! Changes nothing.
 
 use crate::identity::{IdentityFile, LOCK_NAME, NAME};
+use crate::replica::disk::region_dirs::{self, Home, region_dir};
 use beachdb_engine::checkpoint::{DESCRIPTION_NAME, ENGINE_DIR};
 use beachdb_engine::{Scrub, ScrubReport, checkpoint, manifest};
 use beachdb_env::{Disk, Env, IoError};
@@ -45,8 +46,32 @@ pub enum VerifyError {
 }
 
 /// Checks the identity or description, the manifest, every block of every sstable, and every record
-/// of the log. Blocks. The report lists the faults.
+/// of the log. In a node's directory, it checks all regions. Blocks. The report lists the faults.
 pub fn verify_dir(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), VerifyError> {
+    // A damaged identity is for the check to report.
+    let is_gone = |dir: &Path| {
+        Home::read(&*env.disk, dir).is_ok_and(|home| matches!(home, Home::Vacant | Home::Removed))
+    };
+    let further = region_dirs::listed(&*env.disk, dir)?.into_iter().map(|id| region_dir(dir, id));
+    let further: Vec<PathBuf> = further.filter(|dir| !is_gone(dir)).collect();
+
+    let (kind, mut all) = match !further.is_empty() && is_gone(dir) {
+        true => (DirKind::Node, ScrubReport::default()),
+        false => verify_one(env, dir)?,
+    };
+    for dir in further {
+        let (_, report) = verify_one(env, &dir)?;
+        all.tables += report.tables;
+        all.segments += report.segments;
+        all.bytes += report.bytes;
+        all.total_bytes += report.total_bytes;
+        all.damaged += report.damaged;
+        all.faults.extend(report.faults);
+    }
+    Ok((kind, all))
+}
+
+fn verify_one(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), VerifyError> {
     let disk = &*env.disk;
     let has = |name: &str| disk.exists(&dir.join(name));
     if !has(ENGINE_DIR)? {

@@ -504,6 +504,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.lacks(FEATURE_LOGIN_TOKENS).is_none()
     }
 
+    /// Whether every member is known to check passwords with bcrypt.
+    #[must_use]
+    pub fn has_bcrypt(&self) -> bool {
+        self.router.cx.replica.lacks(crate::types::FEATURE_BCRYPT).is_none()
+    }
+
     /// The name of the last user of a connection, if it has a login.
     #[must_use]
     pub fn user_of(&self, conn: u64) -> Option<&str> {
@@ -721,6 +727,18 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[must_use]
     pub const fn history_from(&self) -> SequenceNumber {
         self.router.cx.replica.rows().history_from()
+    }
+
+    /// Whether an sstable could not be read, and no check has found all files sound since.
+    #[must_use]
+    pub fn has_read_fault(&self) -> bool {
+        self.router.cx.replica.read_faults().last().is_some()
+    }
+
+    /// From this sequence number on, every key in a watch's delete is known to have existed.
+    #[must_use]
+    pub fn only_real_deletes_from(&self) -> SequenceNumber {
+        self.router.cx.replica.apply.recent_changes.only_real_deletes_from()
     }
 
     /// Whether only changes of keys take sequence numbers.

@@ -372,6 +372,11 @@ impl Lifecycle {
         }
     }
 
+    /// Whether an applied membership has had this replica.
+    pub const fn was_member(&self) -> bool {
+        self.was_member
+    }
+
     /// The applied members or the roster have changed. `newest` is the last membership in the log.
     pub fn follow_rows(&mut self, me: ReplicaId, rows: &Replicated, newest: &Membership) {
         let Some((set_at, members)) = rows.members() else { return };

@@ -26,7 +26,7 @@ use apply::txn_facts::Before;
 use apply::{
     Applied, Applier, ReplayLack, ReplayStatus, has_too_many_range_deletes, trace_machine,
 };
-use beachdb_base::batch::WriteBatch;
+use beachdb_base::batch::{BatchRef, FLAG_RANGE_DELETES, WriteBatch, with_tombstones};
 use beachdb_base::lease::Renewals;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::timeline::TimelineView;
@@ -71,7 +71,7 @@ pub mod lifecycle;
 pub mod log_store;
 pub mod machine;
 pub mod neighbors;
-mod new_rules;
+pub(crate) mod new_rules;
 pub mod pace;
 pub mod raft;
 pub mod rows;
@@ -208,6 +208,34 @@ impl Replica {
     /// See [`Raft::request_address`].
     pub fn request_address(&mut self, member: ReplicaId, address: String) {
         self.core.raft.request_address(member, address);
+    }
+
+    /// Proposes the entry of the new rules, if one of these batches is about to need it.
+    pub fn begin_rules<'a>(
+        &mut self,
+        now: Nanos,
+        batches: impl Iterator<Item = &'a [u8]>,
+        out: &mut Vec<Output>,
+    ) -> Option<Consequences> {
+        let entry = self.new_rules.due_before(&self.core, &self.peers, batches)?;
+        let mut step = Step::new(now, out);
+        if self.propose_own(&mut step, entry) {
+            self.new_rules.appended(&self.core);
+        }
+        Some(step.consequences)
+    }
+
+    /// Marks the batches whose small ranges are to get tombstones. A range delete frees space
+    /// sooner and reads nothing, so a leader that is full or damaged marks none.
+    pub fn mark_range_deletes(&mut self, batches: &mut [Bytes]) {
+        for batch in batches.iter_mut().filter(|batch| batch[1] & FLAG_RANGE_DELETES != 0) {
+            let is_marked = self.new_rules.have_begun(&self.core)
+                && !self.is_read_only()
+                && self.core.read_faults.last().is_none()
+                && !self.apply.costly_ranges.take(&BatchRef::of_valid(batch))
+                && !beachdb_base::planted!(SmallDeleteCostsHistory);
+            *batch = with_tombstones(batch, is_marked);
+        }
     }
 
     /// See [`SessionOffset::prepare`].
@@ -350,7 +378,7 @@ impl Replica {
             self.can_apply().then_some(Nanos::ZERO),
             is_open.then(|| core.raft.next_deadline()),
             apply.next_wakeup().filter(|_| is_open),
-            apply.lease_clock.due_at(core, || space.is_read_only(core)),
+            apply.lease_clock.due_at(core, space),
             sender.next_deadline(timeout),
             receiver.next_deadline(timeout),
             retention.next_expiry(),
@@ -390,8 +418,7 @@ impl Replica {
     /// renewals, new rules, and history floors. A time mark shares their sync.
     pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);
-        let lacks_space = || self.space.is_read_only(&self.core);
-        if let Some(entry) = self.apply.lease_clock.take_due(&self.core, now, lacks_space)
+        if let Some(entry) = self.apply.lease_clock.take_due(&self.core, now, &self.space)
             && self.propose_own(&mut step, entry)
         {
             self.apply.lease_clock.proposed(now, self.core.log.last().0);
@@ -686,11 +713,22 @@ impl Replica {
         self.apply.await_history(&self.core);
     }
 
-    /// Takes renewals for the leader's next entry. A node that cannot write them drops them.
-    pub fn take_renewals(&mut self, renewals: &Renewals, urgency: Urgency) {
-        if self.core.raft.role() == Role::Leader && !self.is_read_only() {
-            self.apply.lease_clock.take_renewals(renewals, urgency);
+    /// Takes renewals for the leader's next entry. A node that cannot write them only remembers
+    /// them.
+    pub fn take_renewals(&mut self, now: Nanos, renewals: &Renewals, urgency: Urgency) {
+        if !self.leads() {
+            return;
         }
+        if self.has_room_for_renewals() {
+            self.apply.lease_clock.take_renewals(renewals, urgency);
+        } else {
+            self.apply.lease_clock.keep_unlogged(&self.core, now, &renewals.ids);
+        }
+    }
+
+    /// See [`Space::has_room_for_renewals`].
+    pub fn has_room_for_renewals(&self) -> bool {
+        self.space.has_room_for_renewals(&self.core)
     }
 
     /// The leader has sent this commit index.
@@ -971,10 +1009,21 @@ impl Replica {
 
     /// Why the state is too old even for a stale read; `None` if it is not.
     pub fn lacks_replay(&self) -> Option<ReplayLack> {
+        if self.is_before_own_addition() {
+            return Some(ReplayLack::Addition);
+        }
         if self.has_caught_up() {
             return None;
         }
         self.apply.lacks_replay(&self.core, self.regions().knows_own())
+    }
+
+    /// Whether this node replays a state from before it became a member. That state may precede the
+    /// users and rights under which it was added.
+    pub fn is_before_own_addition(&self) -> bool {
+        self.core.machine.applied().0 > LogIndex::ZERO
+            && !self.core.lifecycle.was_member()
+            && !beachdb_base::planted!(NewMemberServesEarly)
     }
 
     /// Whether writes that need space are refused. Reads and deletes still work.
@@ -1073,6 +1122,11 @@ impl Replica {
     pub fn timeline(&self, seq: SequenceNumber, now: Nanos) -> TimelineView {
         let newest = self.dating.newest(&self.core, now);
         self.core.replicated.timeline().view(seq, self.oldest_readable_seq(), newest)
+    }
+
+    /// See [`History::last_cut`](apply::history::History::last_cut).
+    pub fn history_cut(&self, now: Nanos) -> Option<apply::history_cuts::CutStatus> {
+        self.apply.history.last_cut(&self.core, now)
     }
 
     /// The estimated bytes of this replica's data, by kind.

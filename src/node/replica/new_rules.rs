@@ -1,14 +1,16 @@
 //! [`NewRules`]: the entries after which the apply step decides differently.
 //!
-//! All replicas must evict the same session, and end the same login token. So a new rule begins
-//! with a log entry, which the leader proposes once all members support it. The entry prevents a
-//! downgrade, so the leader waits until the old rule is about to do harm.
+//! All replicas must evict the same session, end the same login token, and give a key the same
+//! version. So a new rule begins with a log entry, which the leader proposes once all members
+//! support it. The entry prevents a downgrade, so the leader waits until the old rule is about to
+//! do harm.
 
 use crate::replica::core::Core;
 use crate::replica::raft::peers::Peers;
-use crate::types::{FEATURE_MANY_LOGINS, FEATURE_SESSION_SHARES};
-use beachdb_base::Nanos;
-use beachdb_base::batch::WriteBatch;
+use crate::types::{FEATURE_MANY_LOGINS, FEATURE_SESSION_SHARES, RULE_FEATURES};
+use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, FLAG_CONDITIONS, WriteBatch, kind};
+use beachdb_base::lease::LeaseChange;
+use beachdb_base::{Nanos, Term};
 
 /// The shortest time between two proposals.
 const RETRY_NS: u64 = 1_000_000_000;
@@ -17,9 +19,39 @@ const RETRY_NS: u64 = 1_000_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct NewRules {
     next_try: Nanos,
+    /// The last term in which this node has appended the entry of [`RULE_FEATURES`].
+    appended_in: Term,
 }
 
 impl NewRules {
+    /// Whether this leader's next entry comes after the one that begins [`RULE_FEATURES`].
+    pub fn have_begun(&self, core: &Core) -> bool {
+        core.replicated.features() & RULE_FEATURES == RULE_FEATURES
+            || self.appended_in == core.raft.term()
+    }
+
+    /// The entry that begins [`RULE_FEATURES`], if it must precede one of these batches. A cluster
+    /// without plain writes and logins, such as that of Kubernetes, can thus still be downgraded.
+    pub fn due_before<'a>(
+        &self,
+        core: &Core,
+        peers: &Peers,
+        mut batches: impl Iterator<Item = &'a [u8]>,
+    ) -> Option<WriteBatch> {
+        if self.have_begun(core) || !core.is_running_leader() {
+            return None;
+        }
+        if peers.lacks(core, RULE_FEATURES).is_some() {
+            return None;
+        }
+        batches.any(needs_rules).then(|| WriteBatch::rules(RULE_FEATURES))
+    }
+
+    /// Raft has appended the entry of [`NewRules::due_before`].
+    pub fn appended(&mut self, core: &Core) {
+        self.appended_in = core.raft.term();
+    }
+
     /// The entry that begins a rule, if this node is to propose it now.
     pub fn due(&mut self, core: &Core, peers: &Peers, now: Nanos) -> Option<WriteBatch> {
         if !core.is_running_leader() || now < self.next_try {
@@ -37,5 +69,18 @@ impl NewRules {
         };
         self.next_try = now.plus(RETRY_NS);
         Some(entry)
+    }
+}
+
+/// Whether a batch is a plain write, or a user's revocation. It may not have been validated yet.
+fn needs_rules(batch: &[u8]) -> bool {
+    match batch.get(BATCH_HEADER_BYTES) {
+        None => false,
+        Some(_) if batch[1] & FLAG_CONDITIONS != 0 => true,
+        Some(&(kind::PUT | kind::DELETE | kind::DELETE_RANGE)) => true,
+        Some(&kind::LEASE) => BatchRef::parse(batch).is_ok_and(|batch| {
+            matches!(batch.lease(), Some(LeaseChange::Revoke { user: Some(_), .. }))
+        }),
+        Some(_) => false,
     }
 }

@@ -301,6 +301,11 @@ impl Context {
                 );
                 self.admission.busy(effect, BusyReason::Turn, 0, message)
             }
+            ReplayLack::Addition => {
+                let message = "this node is new, and has not applied the entry that added it yet; \
+                    use another node";
+                retry_elsewhere(effect, "", message)
+            }
             ReplayLack::Leader => {
                 let message = "this node has not heard from a leader since it started, so it does not know which log entries are \
                     committed. A stale read could miss all writes. Start a majority of the nodes, or use another node";

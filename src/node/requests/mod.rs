@@ -154,6 +154,7 @@ impl Requests {
 
     /// Proposes the writes of this turn as one group.
     pub fn propose_turn(&mut self, cx: &mut Context) {
+        self.begin_rules(cx);
         if let Some(group) = self.writes.end_turn(cx) {
             let answer = self.propose_batches(cx, group);
             self.writes.placed(cx, answer);
@@ -163,6 +164,7 @@ impl Requests {
 
     /// Proposes all writes that wait, because the node is about to stop.
     pub fn propose_last_turn(&mut self, cx: &mut Context) {
+        self.begin_rules(cx);
         if let Some(group) = self.writes.end_last_turn(cx) {
             let answer = self.propose_batches(cx, group);
             self.writes.placed(cx, answer);
@@ -177,8 +179,17 @@ impl Requests {
         cx.replica.kick_log(cx.now);
     }
 
-    fn propose_batches(&mut self, cx: &mut Context, batches: Vec<Bytes>) -> RaftAnswer {
+    /// The entry of the new rules comes before the waiting writes get their places in the log.
+    fn begin_rules(&mut self, cx: &mut Context) {
+        let waiting = self.writes.waiting_batches();
+        if let Some(consequences) = cx.replica.begin_rules(cx.now, waiting, &mut cx.out) {
+            self.follow(cx, consequences);
+        }
+    }
+
+    fn propose_batches(&mut self, cx: &mut Context, mut batches: Vec<Bytes>) -> RaftAnswer {
         cx.replica.prepare_sessions(&batches)?;
+        cx.replica.mark_range_deletes(&mut batches);
         cx.replica.use_log_reserve();
         self.step_raft(cx, Event::Propose(batches))
     }
@@ -200,6 +211,10 @@ impl Requests {
         match message.body {
             Body::Propose(proposal) => {
                 cx.replica.set_idle(message.from, false);
+                let batches = proposal.batches.iter().map(|batch| &batch[..]);
+                if let Some(consequences) = cx.replica.begin_rules(cx.now, batches, &mut cx.out) {
+                    self.follow(cx, consequences);
+                }
                 let first = cx.out.len();
                 let Some(mut decision) = self.writes.decide_proposal(cx, sender, &proposal) else {
                     return;

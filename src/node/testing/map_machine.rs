@@ -10,7 +10,7 @@ use crate::replica::machine::{
     SnapshotSource, Versioned, VersionedSlice,
 };
 use crate::testing::map_snapshot::{Content, MapSink, MapSource, Stored, Versions};
-use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_END, RESERVED_KEY_PREFIX};
+use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_END, RESERVED_KEY_PREFIX, Tombstones};
 use beachdb_base::change::{self, Change, ChangeKind, Changes, ChangesOf};
 use beachdb_base::lease::LINKS_START;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
@@ -56,6 +56,8 @@ pub struct MapMachine {
     installing: Option<(JobId, Arc<SnapshotMeta>)>,
     /// Whether only changes of keys take sequence numbers.
     numbers_keys_only: bool,
+    /// Whether the version of a plain put is its sequence number.
+    versions_puts: bool,
 }
 
 /// No row has this key. Each of its versions lists the range deletes of one sequence number.
@@ -149,13 +151,50 @@ impl MapMachine {
         self.retention.values().sum()
     }
 
-    /// A new version of `key`, under the next sequence number.
-    fn add(&mut self, key: &[u8], value: Option<Bytes>) {
-        self.content.last_seq = self.content.last_seq.next();
-        self.set(key, value);
+    /// Applies an entry. Each operation of its batch gets the next sequence number.
+    fn apply_batch(
+        &mut self,
+        (index, term): (LogIndex, Term),
+        user: Option<BatchRef<'_>>,
+        tombstones: &Tombstones,
+        internal: &[InternalOp],
+    ) -> Applied {
+        self.begin_txn(index, term);
+        let first_seq = self.content.last_seq.next();
+        let mut tombstones = tombstones.iter();
+        for op in user.iter().flat_map(BatchRef::ops) {
+            self.content.last_seq = self.content.last_seq.next();
+            match op {
+                Op::Put { key, value } if self.versions_puts => {
+                    let version = KeyVersion::plain(self.content.last_seq);
+                    self.store(key, Some(Stored { version, value: Bytes::copy_from_slice(value) }));
+                }
+                Op::Put { key, value } => self.set(key, Some(Bytes::copy_from_slice(value))),
+                Op::Delete { key } => self.set(key, None),
+                Op::DeleteRange { start, end } => match tombstones.next() {
+                    Some(Some(keys)) => keys.iter().for_each(|key| self.set(key, None)),
+                    _ => self.delete_range(start, end),
+                },
+                Op::Txn(_) => panic!("the owner applies the changes of a transaction"),
+                // The changes of these operations arrive in `internal`.
+                Op::NoOp
+                | Op::Register
+                | Op::Membership(_)
+                | Op::Access(_)
+                | Op::Floor(_)
+                | Op::Lease(_)
+                | Op::Keys(_) => self.content.last_seq.0 -= u64::from(self.numbers_keys_only),
+            }
+        }
+        let applied = Applied { first_seq, last_seq: self.content.last_seq };
+        for op in internal {
+            self.content.last_seq.0 += u64::from(!self.numbers_keys_only);
+            self.set(op.key(), op.value().cloned());
+        }
+        applied
     }
 
-    /// The same, under the last sequence number.
+    /// A new version of `key`, under the last sequence number.
     fn set(&mut self, key: &[u8], value: Option<Bytes>) {
         let version = KeyVersion::first(self.content.last_seq);
         self.store(key, value.map(|value| Stored { version, value }));
@@ -402,38 +441,18 @@ impl StateMachine for MapMachine {
         user: Option<BatchRef<'_>>,
         internal: &[InternalOp],
     ) -> Applied {
-        assert_eq!(index, self.content.applied.0.next(), "entries are applied in order");
-        assert!(
-            self.installing.is_none(),
-            "entry {index} is applied while a snapshot is installed"
-        );
-        let first_seq = self.content.last_seq.next();
-        for op in user.iter().flat_map(BatchRef::ops) {
-            match op {
-                Op::Put { key, value } => self.add(key, Some(Bytes::copy_from_slice(value))),
-                Op::Delete { key } => self.add(key, None),
-                Op::DeleteRange { start, end } => {
-                    self.content.last_seq = self.content.last_seq.next();
-                    self.delete_range(start, end);
-                }
-                Op::Txn(_) => panic!("the owner applies the changes of a transaction"),
-                // The changes of these operations arrive in `internal`.
-                Op::NoOp
-                | Op::Register
-                | Op::Membership(_)
-                | Op::Access(_)
-                | Op::Floor(_)
-                | Op::Lease(_)
-                | Op::Keys(_) => self.content.last_seq.0 += u64::from(!self.numbers_keys_only),
-            }
-        }
-        let applied = Applied { first_seq, last_seq: self.content.last_seq };
-        for op in internal {
-            self.content.last_seq.0 += u64::from(!self.numbers_keys_only);
-            self.set(op.key(), op.value().cloned());
-        }
-        self.content.applied = (index, term);
-        applied
+        self.apply_batch((index, term), user, &[], internal)
+    }
+
+    fn apply_with_tombstones(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        user: BatchRef<'_>,
+        tombstones: &Tombstones,
+        internal: &[InternalOp],
+    ) -> Applied {
+        self.apply_batch((index, term), Some(user), tombstones, internal)
     }
 
     fn apply_txn(
@@ -462,16 +481,17 @@ impl StateMachine for MapMachine {
         self.change_together(&plan.changes, &plan.ranges, internal)
     }
 
-    fn continue_entry(
-        &mut self,
-        changes: &[(Vec<u8>, txn::Change)],
-        internal: &[InternalOp],
-    ) -> Applied {
-        self.change_together(changes, &[], internal)
+    fn continue_entry(&mut self, deleted: &[Bytes], internal: &[InternalOp]) {
+        let changes = Vec::from_iter(deleted.iter().map(|key| (key.to_vec(), txn::Change::Delete)));
+        self.change_together(&changes, &[], internal);
     }
 
     fn number_keys_only(&mut self) {
         self.numbers_keys_only = true;
+    }
+
+    fn version_puts(&mut self) {
+        self.versions_puts = true;
     }
 
     fn skip_seqs(&mut self, last: SequenceNumber) {

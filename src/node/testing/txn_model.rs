@@ -27,7 +27,7 @@ impl TxnModel {
     pub fn write(&mut self, key: &[u8], value: Option<&[u8]>, seq: SequenceNumber) {
         match value {
             Some(value) => {
-                let stored = (KeyVersion::first(seq), value.to_vec());
+                let stored = (KeyVersion::plain(seq), value.to_vec());
                 self.keys.insert(key.to_vec(), stored);
             }
             None => drop(self.keys.remove(key)),

@@ -151,8 +151,8 @@ fn read_ahead_does_not_hide_entries_in_between() {
             assert!(world.driver.run_lane(lane));
             world.driver.turn();
         }
-        written(world.reply(between).unwrap());
-        written(world.reply(cas).unwrap());
+        written(world.answer(between));
+        written(world.answer(cas));
         assert_eq!(world.lookups(), (1, 2));
     }
 }

@@ -103,7 +103,7 @@ fn txn_without_changes_is_a_read() {
     world.answer(origin);
     let before = world.driver.node.log().last().0;
     let txn =
-        Txn { compares: vec![version_is("k", 1)], then_ops: vec![get("k")], else_ops: vec![] };
+        Txn { compares: vec![version_is("k", 2)], then_ops: vec![get("k")], else_ops: vec![] };
     let found = world.txn(&txn);
     assert!(found.succeeded);
     assert!(
@@ -320,7 +320,8 @@ fn txn_range_limit_counts_compared_values() {
         then_ops: vec![TxnOp::DeleteEach { start: b"x".to_vec(), end: b"y".to_vec() }],
         else_ops: Vec::new(),
     };
-    assert!(world.txn(&compare(CompareTarget::Version(1))).succeeded, "it reads no values");
+    let no_lease = CompareTarget::Lease(beachdb_base::LeaseId::ZERO);
+    assert!(world.txn(&compare(no_lease)).succeeded, "it reads no values");
 
     let batch = encoded(&compare(CompareTarget::Value(value.clone().into())));
     let origin = world.send(txn_request(&batch), 10_000);

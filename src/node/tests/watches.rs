@@ -74,7 +74,7 @@ fn watch_waits_for_the_next_change_of_its_key() {
     // They are not in the queue, and the event loop may still poll for the log of a single client.
     assert_eq!(world.driver.node.status(Nanos(0)).queue.requests, 0);
     world.store("tide", "low");
-    let expected = (vec![format!("{} put tide=low v1", last + 1)], last + 1);
+    let expected = (vec![plain_put(last + 1, "tide=low")], last + 1);
     assert_eq!(changes(world.reply(watches[0])), expected);
     assert_eq!(changes(world.reply(watches[2])), expected);
     assert_eq!(world.reply(watches[1]), None);
@@ -85,8 +85,7 @@ fn watch_waits_for_the_next_change_of_its_key() {
     let txn = world.send(txn_request(&txn), 10_000);
     world.answer(txn);
     let late = world.send(tide.from(last + 1, 5_000), 10_000);
-    let both =
-        vec![format!("{} put tide=low v1", last + 1), format!("{} put tide=high v2", last + 2)];
+    let both = vec![plain_put(last + 1, "tide=low"), format!("{0} put tide=high v{0}", last + 2)];
     assert_eq!(changes(Some(world.answer(late))), (both, last + 2));
     let one = vec![format!("{} put surf=up v1", last + 2)];
     assert_eq!(changes(world.reply(watches[1])), (one, last + 2));
@@ -220,8 +219,7 @@ fn watch_of_old_changes_reads_the_tables_and_then_waits() {
     let old = world.send(key.from(last + 2, 5_000), 10_000);
     world.driver.turn();
     assert_eq!(world.reply(old), None, "a job looks for them");
-    let found = ["put tide=1 v1", "put tide=2 v1"];
-    let found = (2..).zip(found).map(|(n, change)| format!("{} {change}", last + n)).collect();
+    let found = vec![plain_put(last + 2, "tide=1"), plain_put(last + 3, "tide=2")];
     assert_eq!(changes(Some(world.answer(old))), (found, last + 3));
 
     // A change that is applied while the job runs is found after it.
@@ -234,7 +232,7 @@ fn watch_of_old_changes_reads_the_tables_and_then_waits() {
     assert_eq!(world.reply(watch), None);
     world.sim.jobs.hold(Lane::Read, false);
     world.driver.pass(6_000);
-    let expected = (vec![format!("{} put surf=up v1", last + 4)], last + 4);
+    let expected = (vec![plain_put(last + 4, "surf=up")], last + 4);
     assert_eq!(changes(world.reply(watch)), expected);
 }
 
@@ -250,7 +248,7 @@ fn watch_that_ends_with_a_change_has_it() {
     assert!(world.driver.run_lane(Lane::Log));
     world.sim.clock.advance(Nanos::from_millis(1_000).0);
     world.driver.settle();
-    let expected = (vec![format!("{} put tide=low v1", last + 1)], last + 1);
+    let expected = (vec![plain_put(last + 1, "tide=low")], last + 1);
     assert_eq!(changes(world.reply(watch)), expected);
 }
 
@@ -307,6 +305,11 @@ fn trim_reports_the_floor_that_is_in_force() {
     }
 }
 
+/// How `changes` shows a plain put, whose version is its sequence number.
+fn plain_put(seq: u64, key_and_value: &str) -> String {
+    format!("{seq} put {key_and_value} v{seq}")
+}
+
 /// The first watch of an upgraded cluster waits for the entry that begins the history.
 #[test]
 fn first_watch_hears_what_is_written_before_the_history_begins() {
@@ -318,8 +321,8 @@ fn first_watch_hears_what_is_written_before_the_history_begins() {
     let watch = world.send(key.from(0, 5_000), 10_000);
     assert!(is_written(Some(world.answer(put))));
     let floor = world.driver.node.status(Nanos(0)).history_floor.unwrap();
-    assert!(floor > last + 1, "the put came first");
-    assert_eq!(changes(world.reply(watch)).0, [format!("{} put tide=low v1", last + 1)]);
+    assert!(floor > last + 2, "the put came first, after the entry of the rules");
+    assert_eq!(changes(world.reply(watch)).0, [plain_put(last + 2, "tide=low")]);
 }
 
 /// Living clients ask again, and a client whose machine died does not.
@@ -374,13 +377,13 @@ fn large_write_under_many_watches_costs_little() {
     for watch in watches {
         assert_eq!(
             changes(world.reply(watch)),
-            (vec![format!("{} put job/00000= v1", last + 1)], last + 1)
+            (vec![plain_put(last + 1, "job/00000=")], last + 1)
         );
     }
     let (found, _) = changes(world.reply(end));
-    assert_eq!(found, [format!("{} put job/99999= v1", last + 100_000)]);
+    assert_eq!(found, [plain_put(last + 100_000, "job/99999=")]);
     let (found, _) = changes(world.reply(future));
-    assert_eq!(found[0], format!("{} put job/99998= v1", last + 99_999));
+    assert_eq!(found[0], plain_put(last + 99_999, "job/99998="));
 }
 
 /// An upgraded cluster whose clients use no history writes no entry for one. A page of a SCAN that
@@ -397,8 +400,8 @@ fn without_a_watch_or_a_transaction_there_is_no_history() {
     assert_eq!(error(Some(world.answer(late))).code, ErrorCode::SnapshotTooOld);
     world.driver.pass(2_000);
     assert_eq!(world.driver.node.status(Nanos(0)).history_floor, None);
-    assert_eq!(world.driver.node.log().last().0, LogIndex(12), "two no-ops and ten puts");
-    assert_eq!(world.driver.node.router.cx.replica.rows().features(), 0);
+    assert_eq!(world.driver.node.log().last().0, LogIndex(13), "three no-ops and ten puts");
+    assert_eq!(world.driver.node.router.cx.replica.rows().features(), crate::types::RULE_FEATURES);
     let trim = Request::Admin(AdminRequest::TrimHistory(SequenceNumber(3)));
     let trim = world.send(trim, 10_000);
     assert_eq!(error(Some(world.answer(trim))).code, ErrorCode::BadRequest);

@@ -55,6 +55,7 @@ pub struct Status {
     pub checkpoint: Option<Checkpoint>,
     pub verify: Option<Document<Verify>>,
     pub read_fault: Option<String>,
+    pub history_cut: Option<HistoryCut>,
     /// By the name of the stage.
     pub stages: BTreeMap<String, StageSummary>,
 }
@@ -323,4 +324,14 @@ pub struct Verify {
 #[non_exhaustive]
 pub struct StageSummary {
     pub p50_us: Option<f64>,
+}
+
+/// The last time that the node has dropped history earlier than it should.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct HistoryCut {
+    pub reason: String,
+    pub before_seq: u64,
+    pub ago_ms: u64,
 }

@@ -52,9 +52,9 @@ pub const TOPICS: [Topic; 18] = [
         word: "SCAN",
         alias: "",
         usage: "SCAN [start [end]] [LIMIT n] [REVERSE]",
-        brief: "list keys from start up to, but not including, end",
+        brief: "list keys from start to before end, or those of a prefix*",
         more: "Returns 100 entries, or as many as LIMIT says. If there are more, END has more=key: the next start, or with REVERSE the \
-            next end. There are no wildcards: SCAN user/ user0 lists the prefix user/.",
+            next end. For a prefix, it also has the other bound of the next SCAN: end=key, or with REVERSE start=key.",
         example: ("SCAN a c LIMIT 1", "ENTRY a 1 seq=4\nEND count=1 snapshot=6 more=b"),
     },
     Topic {

@@ -1,50 +1,45 @@
-//! [`ScanHint`]: advice for a valid SCAN whose range is probably not the intended one.
-//!
-//! The result never changes. The advice is the optional last field of the `END` line.
+//! [`ScanHint`]: the fields of the `END` line that follow from the words of a SCAN.
 
-use super::{InlineRequest, options};
+use super::{InlineRequest, bound_field, options};
 use crate::response::Response;
 use crate::text;
-use beachdb_base::batch::prefix_end;
 
-/// A likely mistake in a SCAN. The reply decides whether it is reported.
+/// An addition to the reply of a SCAN. The reply decides whether it is made.
 #[derive(Debug)]
 pub enum ScanHint {
     /// The start is an option of `beachctl`. This is the advice.
     Option(String),
-    /// This start ends with `*`, like a prefix in WATCH and TXN.
-    Star(Vec<u8>),
+    /// The range is a prefix. This field has the bound that the next page keeps.
+    Bound(Vec<u8>),
 }
 
 impl ScanHint {
     /// Examines a request that was parsed from `line`.
     #[must_use]
     pub fn of(request: &InlineRequest, line: &[u8]) -> Option<Self> {
-        match request {
-            InlineRequest::Scan { start, end, .. } if start.ends_with(b"*") && end.is_empty() => {
-                // As in WATCH, a word in quotes is only a key.
-                let is_quoted = text::tokens(line.trim_ascii_end()).ok()?.get(1)?.quoted;
-                if is_quoted { None } else { Some(Self::Star(start.clone())) }
+        let InlineRequest::Scan { start, end, reverse, .. } = request else { return None };
+        let words = text::tokens(line.trim_ascii_end()).ok()?;
+        match words.get(1)?.prefix_range() {
+            // With a second bound, the star is a part of the start.
+            Some((prefix, _)) if prefix == *start && *reverse => {
+                Some(Self::Bound(bound_field("start", start)))
             }
+            Some((prefix, _)) if prefix == *start => Some(Self::Bound(bound_field("end", end))),
             _ => request.hint().map(Self::Option),
         }
     }
 
-    /// Adds the advice to the reply that was rendered into `out`.
+    /// Completes the reply that was rendered into `out`.
     pub fn add_to(&self, out: &mut Vec<u8>, response: &Response) {
         let Response::Scan(scan) = response else { return };
-        match self {
-            Self::Option(advice) => options::add_hint(out, response, advice),
-            // A script may take the rest of the line after `more=` as its next start.
-            Self::Star(_) if scan.resume.is_some() => {}
-            // The star is part of a real key, for example of the first key of the next page.
-            Self::Star(start) if scan.entries.iter().any(|it| it.key.starts_with(start)) => {}
-            Self::Star(start) => {
-                let prefix = start.strip_suffix(b"*").unwrap_or(start);
-                let end = prefix_end(prefix).unwrap_or_default();
-                let range = format!("{} {}", text::quote(prefix), text::quote(&end));
-                append(out, &format!("SCAN has no wildcards; for this prefix, type SCAN {range}"));
+        match (self, &scan.resume) {
+            (Self::Option(advice), _) => options::add_hint(out, response, advice),
+            (Self::Bound(field), Some(resume)) => {
+                // `more` stays last, because a script may take the rest of the line as its key.
+                let at = out.len() - bound_field("more", resume).len() - "\n".len();
+                out.splice(at..at, field.iter().copied());
             }
+            (Self::Bound(_), None) => {}
         }
     }
 }

@@ -15,7 +15,7 @@ use super::{InlineError, InlineRequest, options};
 use crate::multi_get::check_key;
 use crate::text::{self, Token};
 use beachdb_base::SequenceNumber;
-use beachdb_base::batch::{BatchError, prefix_end};
+use beachdb_base::batch::BatchError;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::limits::MAX_KEY_BYTES;
 
@@ -37,10 +37,7 @@ pub(super) fn parse(args: &[Token]) -> Result<InlineRequest, InlineError> {
         return Err(wrong(false));
     }
     let (start, end) = match range {
-        [prefix] if !prefix.quoted && prefix.bytes.ends_with(b"*") => {
-            let prefix = &prefix.bytes[..prefix.bytes.len() - 1];
-            (prefix.to_vec(), prefix_end(prefix).unwrap_or_default())
-        }
+        [word] if let Some(range) = word.prefix_range() => range,
         [key] => {
             check_key(&key.bytes)?;
             (key.bytes.clone(), [&key.bytes[..], b"\0"].concat())

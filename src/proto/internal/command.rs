@@ -86,9 +86,11 @@ pub struct TxnCommand<'a> {
 /// The states that the historical reads of a transaction can see.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum History {
-    /// The state at any sequence number. etcd's API cannot report a rounded revision, so a client's
-    /// next watch would miss events.
+    /// The state at any sequence number, such as the one just before an event.
     Exact,
+    /// A read inside a batch sees the state after that batch. etcd's API cannot report a rounded
+    /// revision, so the state must include every event that the client has seen.
+    EndOfBatch,
     /// A read inside a batch sees the state before that batch.
     WholeBatches,
 }

@@ -19,8 +19,6 @@ use std::net::IpAddr;
 const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
 const HASH_BYTES: usize = 32;
-/// bcrypt ignores the rest of a longer password.
-const BCRYPT_PASSWORD_BYTES: usize = 72;
 
 /// The passwords that may wait from one address, and from all addresses together.
 const MAX_PER_ADDRESS: usize = 128;
@@ -186,7 +184,7 @@ fn stretch(password: &[u8], salt: SlowSalt) -> Vec<u8> {
         SlowSalt::Bcrypt(cost, salt) => {
             // bcrypt ends the password with a zero, and drops the last byte of its output.
             let mut terminated = [password, &[0]].concat();
-            terminated.truncate(BCRYPT_PASSWORD_BYTES);
+            terminated.truncate(SlowSalt::BCRYPT_PASSWORD_BYTES);
             let [hash @ .., _] = bcrypt::bcrypt(cost.into(), salt, &terminated);
             hash.into()
         }

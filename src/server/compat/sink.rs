@@ -193,6 +193,7 @@ impl Accounts for Adapter<'_> {
         let mut random = OsRandom::new();
         LoginInputs {
             has_login_tokens: self.0.has_login_tokens(),
+            has_bcrypt: false,
             token_bits: std::array::from_fn(|_| random.next_u64()),
             salt_bits: std::array::from_fn(|_| random.next_u64()),
         }

@@ -82,6 +82,8 @@ impl NodePort for Front<'_> {
             last_seq: node.last_seq(),
             oldest_seq: node.oldest_readable_seq(),
             floor: node.history_floor(),
+            has_read_fault: node.has_read_fault(),
+            only_real_deletes_from: node.only_real_deletes_from(),
             has_leader: node.raft().leader().is_some(),
             numbers_keys_only: node.numbers_keys_only(),
             is_starting: node.is_starting(),

@@ -86,6 +86,10 @@ impl Standing for Node {
         self.is_blank()
     }
 
+    fn has_leader(&self) -> bool {
+        self.raft().leader().is_some()
+    }
+
     fn list(&self) -> u32 {
         self.list_check()
     }

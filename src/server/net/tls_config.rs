@@ -66,6 +66,8 @@ pub(crate) struct TlsOptions {
     pub client: Policy,
     pub peer: Policy,
     pub peer_crl: Option<PathBuf>,
+    /// Whether the certificate of a node that dials must name this node, or one of the members.
+    pub checks_callers: bool,
     /// The certificates that the start creates.
     pub self_signed: Vec<Identity>,
 }
@@ -82,9 +84,17 @@ impl TlsOptions {
 pub struct PeerTls {
     server: ServerTls,
     client: ClientTls,
+    checks_callers: bool,
 }
 
 impl PeerTls {
+    /// Whether a caller's certificate must be checked against its address and the members' hosts.
+    /// A certificate with the names of this node's own one needs no check, because members may
+    /// share their names, or have none.
+    pub(crate) fn doubts(&self, caller: &Session) -> bool {
+        self.checks_callers && !caller.peer_is_named_like(&self.client)
+    }
+
     pub(crate) const fn dialing(&self) -> &ClientTls {
         &self.client
     }
@@ -187,6 +197,8 @@ impl TlsFiles {
             Ok(PeerTls {
                 server: ServerTls::load_with(disk, &port.identity, callers, policy)?,
                 client: ClientTls::of_node(disk, &port.identity, nodes, policy)?,
+                // A list of allowed names already tells members from applications.
+                checks_callers: options.checks_callers && policy.names == Default::default(),
             })
         };
         Ok(Certificates {

@@ -154,6 +154,10 @@ impl Transport {
         self.plain_on_tls
     }
 
+    pub(crate) fn tls(&self) -> Option<&Session> {
+        self.tls.as_deref()
+    }
+
     /// The names in the other side's certificate. They are returned only once, as soon as they are
     /// known.
     pub fn take_names(&mut self) -> Vec<String> {

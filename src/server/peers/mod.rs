@@ -57,6 +57,7 @@ macro_rules! log_once {
 }
 
 mod accepting;
+mod callers;
 mod clusters;
 mod compat;
 mod deaths;
@@ -119,6 +120,10 @@ pub trait Standing {
     fn known(&self, node: NodeId) -> u64;
     /// Whether it knows any members.
     fn has_members(&self) -> bool;
+    /// Whether it knows the present leader.
+    fn has_leader(&self) -> bool {
+        true
+    }
     /// Calls `visit` with each node that this one should reach, and with its known address.
     fn each_wanted(&self, visit: &mut dyn FnMut(NodeId, &str));
     /// Changes whenever the wanted nodes, their incarnations, or their claims may have changed.
@@ -246,6 +251,7 @@ pub struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     /// `--initial-cluster`, as this process was started.
     list_of_start: BTreeMap<NodeId, String>,
+    refusals: callers::Refusals,
     /// Whether the node has not found its cluster since it started, as of this turn.
     is_searching: bool,
     /// The stamp of the members that `peers` has followed last.
@@ -288,6 +294,7 @@ impl Peers {
             next_token: FIRST,
             peers: BTreeMap::new(),
             list_of_start: BTreeMap::new(),
+            refusals: callers::Refusals::default(),
             is_searching: false,
             followed: None,
             tick_due: Nanos::ZERO,
@@ -527,6 +534,14 @@ impl Peers {
         received: Received,
         standing: &dyn Standing,
     ) {
+        let is_refused = match &received {
+            Received::Hello(hello) => self.refuse_application(now, token, Some(hello), standing),
+            Received::Survey(_) => self.refuse_application(now, token, None, standing),
+            _ => false,
+        };
+        if is_refused {
+            return;
+        }
         let Some(socket) = self.sockets.get(&token) else { return };
         match (received, &socket.kind) {
             (Received::Hello(hello), _) if socket.link.awaits_answer() => {

@@ -49,11 +49,17 @@ pub fn fit_allocator(config: &Config) {
     }
 }
 
-/// Makes new files unreadable for accounts outside the process's user and group, because they are
-/// not users of the database. The group keeps the rights that the umask gives it. Unix sockets and
-/// log files are meant for other programs, so only the original umask applies to them.
+/// Makes new files unreadable for all other accounts, because they are not users of the database.
+/// Unix sockets and log files are meant for other programs, so only the original umask applies to
+/// them.
 pub fn keep_files_from_others() {
     beachdb_env::os::special_files::tighten_umask();
+}
+
+/// Lets the group read new files if it can read the data that `dir` already has. A backup job may
+/// depend on that.
+pub fn keep_modes_of(dir: &std::path::Path) {
+    beachdb_env::os::special_files::share_with_group_like(&dir.join("IDENTITY"));
 }
 
 /// Keeps a closed socket or the file size limit from ending the process, if this thread or one that

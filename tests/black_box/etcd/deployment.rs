@@ -1,5 +1,6 @@
 //! `beachd etcd`: etcd's flags, variables, certificates, and changes of members.
 
+mod callers;
 mod recovery;
 mod settings;
 

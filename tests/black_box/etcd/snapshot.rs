@@ -554,6 +554,28 @@ fn own_snapshot_keeps_logins() {
 
 /// Guarantee: U7
 #[test]
+fn logins_stay_on_in_etcd() {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let daemon = guarded(&dir.join("beachd"));
+    let save = format!("snapshot save {}/keys.db", dir.display());
+    for line in ["user add app:sand", "user grant-role app root", &save] {
+        at_beachd(&daemon, &format!("{} {line}", login("root"))).expect(line);
+    }
+    let names_them = |line: &str| line.contains("WARN") && line.contains("both, reader, root");
+    wait_until("a warning names the users with tokens", || daemon.log().lines().any(names_them));
+
+    let _etcd = restore(dir);
+    assert_refused(at_etcd(dir, &["get", "his/a"]), "user name is empty");
+    assert_refused(at_etcd(dir, &[&login("root"), "get", "his/a"]), "authentication failed");
+    at_etcd(dir, &["--user=app:sand", "get", "his/a"]).expect("the password works");
+}
+
+/// Guarantee: U7
+#[test]
 #[ignore = "long"]
 fn logins_changed_in_etcd_stay_changed() {
     if !has_program("etcd", "etcd-server") || !has_etcdctl() {
@@ -562,14 +584,14 @@ fn logins_changed_in_etcd_stay_changed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let dir = dir.path();
     let daemon = guarded(&dir.join("beachd"));
+    for line in ["user add boss:sand", "user grant-role boss root"] {
+        at_beachd(&daemon, &format!("{} {line}", login("root"))).expect(line);
+    }
     at_beachd(&daemon, &format!("{} snapshot save {}/keys.db", login("root"), dir.display()))
         .expect("it is saved");
     let _etcd = restore(dir);
     let ctl = |line: &str| at_etcd(dir, &Vec::from_iter(line.split(' ')));
-
-    // This etcd requires no logins, because it cannot check the token of `root`.
-    ctl("snapshot save keys.db").expect("it is saved");
-    assert!(import(dir, "open", &[]).expect("it restores").contains("logins are off"));
+    ctl("--user=boss:sand auth disable").expect("the password works in etcd");
 
     std::fs::write(dir.join("password"), "shell\n").expect("it is written");
     let mut passwd = Command::new("etcdctl");

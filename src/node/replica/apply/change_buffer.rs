@@ -22,7 +22,7 @@
 //! - It is empty after a restart and after a snapshot was installed. While there is no history it
 //!   is not used.
 
-use beachdb_base::batch::{BatchRef, Op, WriteBatch};
+use beachdb_base::batch::{BatchRef, Op, Tombstones, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, Changes, ChangesOf};
 use beachdb_base::hash::key_hash;
 use beachdb_base::{KeyVersion, Nanos, SequenceNumber, txn};
@@ -109,6 +109,10 @@ pub(crate) struct ChangeBuffer {
     part_from: SequenceNumber,
     /// The last sequence number of a batch that was added.
     last_of_batch: SequenceNumber,
+    /// The last sequence number of a batch's delete of one key.
+    last_plain_delete: SequenceNumber,
+    /// The version of a plain put is its sequence number from this one on.
+    versions_from: Option<SequenceNumber>,
     /// The unused rest of the last shared block.
     block: BytesMut,
 }
@@ -156,9 +160,22 @@ impl ChangeBuffer {
     }
 
     /// From this sequence number on, transactions have made all changes. A put with version 1 has
-    /// then created its key, whereas the put of a batch resets the version.
+    /// then created its key, which an old put of a batch need not have done.
     pub fn only_txns_from(&self) -> SequenceNumber {
         self.from.max(self.last_of_batch.next())
+    }
+
+    /// From this sequence number on, every deleted key is known to have existed.
+    pub fn only_real_deletes_from(&self) -> SequenceNumber {
+        if self.from == SequenceNumber::ZERO {
+            return SequenceNumber::MAX;
+        }
+        self.from.max(self.last_plain_delete.next())
+    }
+
+    /// The plain puts from `first` on have their sequence number as their version.
+    pub fn version_puts(&mut self, first: SequenceNumber) {
+        self.versions_from.get_or_insert(first);
     }
 
     /// Forgets everything up to `last`, the last sequence number that was given out.
@@ -168,17 +185,33 @@ impl ChangeBuffer {
 
     /// A batch was applied, whose operations have the sequence numbers from `first` on. Readers see
     /// it after [`ChangeBuffer::advance`].
-    pub fn add_batch(&mut self, first: SequenceNumber, batch: &BatchRef<'_>) {
+    pub fn add_batch(
+        &mut self,
+        first: SequenceNumber,
+        batch: &BatchRef<'_>,
+        tombstones: &Tombstones,
+    ) {
         // A part must be a valid batch, and a batch has only a few range deletes.
         if first.0 != self.part_from.0 + self.part.len() as u64 || batch.has_range_deletes() {
             self.end_part();
             self.part_from = first;
         }
-        for op in batch.ops() {
+        let mut tombstones = tombstones.iter();
+        for (seq, op) in (first.0..).map(SequenceNumber).zip(batch.ops()) {
             let added = match op {
                 Op::Put { key, value } => self.part.put(key, value),
-                Op::Delete { key } => self.part.delete(key),
-                Op::DeleteRange { start, end } => self.part.delete_range(start, end),
+                Op::Delete { key } => {
+                    self.last_plain_delete = seq;
+                    self.part.delete(key)
+                }
+                Op::DeleteRange { start, end } => match tombstones.next() {
+                    Some(Some(keys)) => {
+                        self.add_deletes(seq, keys);
+                        self.part_from = seq.next();
+                        continue;
+                    }
+                    _ => self.part.delete_range(start, end),
+                },
                 _ => unreachable!("a user's batch has only these"),
             };
             added.expect("a part is smaller than the limits of a batch");
@@ -186,6 +219,28 @@ impl ChangeBuffer {
                 self.end_part();
             }
         }
+    }
+
+    /// A lease has ended, or a small range was deleted.
+    pub fn add_deletes(&mut self, seq: SequenceNumber, keys: &[Bytes]) {
+        self.end_part();
+        if keys.is_empty() {
+            return;
+        }
+
+        // A copy of many keys would need much memory, only to be dropped at once.
+        if keys.iter().map(|key| size_of::<Change>() + key.len()).sum::<usize>() > self.limit() {
+            while !self.entries.is_empty() {
+                self.drop_oldest();
+            }
+            (self.from, self.through) = (seq.next(), seq);
+            return;
+        }
+        self.add_txn(seq, keys.iter().map(|key| (key.to_vec(), txn::Change::Delete)), Vec::new());
+    }
+
+    fn limit(&self) -> usize {
+        if self.is_watched { self.max_bytes } else { self.max_bytes.min(MIN_BYTES) }
     }
 
     fn end_part(&mut self) {
@@ -205,11 +260,11 @@ impl ChangeBuffer {
         }
     }
 
-    /// A transaction was applied, or a lease has ended.
+    /// A transaction was applied.
     pub fn add_txn(
         &mut self,
         seq: SequenceNumber,
-        changes: Vec<(Vec<u8>, txn::Change)>,
+        changes: impl IntoIterator<Item = (Vec<u8>, txn::Change), IntoIter: ExactSizeIterator>,
         ranges: Vec<txn::DeletedRange>,
     ) {
         self.end_part();
@@ -265,8 +320,7 @@ impl ChangeBuffer {
         self.bytes += ENTRY_BYTES + bytes;
         self.entries.push_back(Entry { first, last, added_at: self.now, bytes, source });
 
-        let limit = if self.is_watched { self.max_bytes } else { self.max_bytes.min(MIN_BYTES) };
-        while self.bytes > limit {
+        while self.bytes > self.limit() {
             self.drop_oldest();
         }
     }
@@ -338,9 +392,9 @@ impl ChangeBuffer {
                     for op in BatchRef::of_valid(batch).ops() {
                         *steps = steps.saturating_sub(1);
                         let first = found.changes.len();
-                        found
-                            .changes
-                            .extend((seq >= of.from).then(|| change(batch, seq, op, of)).flatten());
+                        if seq >= of.from {
+                            found.changes.extend(change(batch, self.plain_version(seq), op, of));
+                        }
                         if !keep(&mut found.changes, first) {
                             return found;
                         }
@@ -402,6 +456,14 @@ impl ChangeBuffer {
         }
     }
 
+    /// The version that a plain put at `seq` has set.
+    fn plain_version(&self, seq: SequenceNumber) -> KeyVersion {
+        match self.versions_from {
+            Some(from) if from <= seq => KeyVersion::plain(seq),
+            _ => KeyVersion::first(seq),
+        }
+    }
+
     fn entries_from(&self, from: SequenceNumber) -> impl Iterator<Item = &Entry> {
         // If each later sequence number has its own entry, no search is needed.
         let later = self.through.0.saturating_sub(from.0) as usize;
@@ -434,11 +496,11 @@ fn share(batch: &Bytes, bytes: &[u8]) -> Bytes {
     }
 }
 
-/// The part of an operation that is in the range.
-fn change(batch: &Bytes, seq: SequenceNumber, op: Op<'_>, of: &ChangesOf<'_>) -> Option<Change> {
+/// The part of an operation that is in the range. A put at its place has `version`.
+fn change(batch: &Bytes, version: KeyVersion, op: Op<'_>, of: &ChangesOf<'_>) -> Option<Change> {
+    let seq = version.modified;
     match op {
         Op::Put { key, value } if is_inside(key, of) => {
-            let version = KeyVersion::first(seq);
             Some(Change::put(share(batch, key), version, share(batch, value)))
         }
         Op::Delete { key } if is_inside(key, of) => {

@@ -150,6 +150,12 @@ impl ConditionKeys {
         }
     }
 
+    pub fn deleted(&mut self, key: &[u8]) {
+        if let Some(tracked) = self.keys.get_mut(key) {
+            tracked.set(None);
+        }
+    }
+
     pub fn range_deleted(&mut self, start: &[u8], end: &[u8]) {
         let end = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) };
         let range = (Bound::Included(start), end);

@@ -117,6 +117,11 @@ impl Conditions {
         ranges.iter().for_each(|range| self.keys.range_deleted(&range.start, &range.end));
     }
 
+    /// The end of a lease has deleted these keys.
+    pub fn lease_ended(&mut self, keys: &[bytes::Bytes]) {
+        keys.iter().for_each(|key| self.keys.deleted(key));
+    }
+
     /// A snapshot replaced the state.
     pub fn installed(&mut self) {
         self.keys.clear();

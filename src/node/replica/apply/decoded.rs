@@ -64,6 +64,8 @@ impl DecodedTxn {
     pub fn state_at(&self, rows: &Replicated, snapshot: SequenceNumber) -> SequenceNumber {
         match self.history {
             History::Exact => snapshot,
+            History::EndOfBatch if beachdb_base::planted!(EtcdReadCutsBatch) => snapshot,
+            History::EndOfBatch => rows.timeline().whole_after(snapshot),
             History::WholeBatches => rows.timeline().whole_before(snapshot),
         }
     }

@@ -1,7 +1,7 @@
 //! [`DryRun`]: applies log entries to the state of a stopped node, only in memory.
 //!
-//! It reaches the same state as the [`Applier`](super::Applier), but it blocks on the disk, and a
-//! split creates no child.
+//! It reaches the same state as the [`Applier`](super::Applier), but it blocks on the disk. A split
+//! creates no child, and a small range gets no tombstones.
 
 use super::txns::{EntryState, Txns};
 use crate::replica::machine::{Machine, ReadFault};
@@ -36,8 +36,7 @@ impl DryRun {
     /// Begins at the engine's last flush.
     pub fn open(env: &Env, engine_dir: PathBuf, max_sessions: usize) -> Result<Self, DryRunError> {
         let engine = Engine::open_to_look(env, EngineOptions::new(engine_dir))?;
-        let rows = engine.each_internal_row().map(|row| row.map_err(DryRunError::from));
-        let rows = Replicated::read(max_sessions, rows)?;
+        let rows = Replicated::of_engine(max_sessions, &engine)?;
 
         let mut machine: Box<dyn Machine> = Box::new(EngineMachine::new(engine));
         machine.keep_history(rows.floor());

@@ -35,10 +35,13 @@
 //!
 //! A full disk shortens the history only as far as this frees space ([`Budget::useful_floor`]).
 //!
+//! [`Cuts`] records each floor that comes early, and each part that a replica drops by itself.
+//!
 //! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the
 //! marks begin again, and versions live longer by this.
 
 use super::history_budget::{Budget, CROWDED_MEASURE_EVERY_NS};
+use super::history_cuts::{CutReason, CutStatus, Cuts};
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::raft::peers::Peers;
@@ -85,6 +88,15 @@ pub(crate) struct History {
     full_disk: Budget,
     /// Its size while it may exceed the free space.
     small_disk: Budget,
+    cuts: Cuts,
+}
+
+/// For how long the history is kept at least, unless it is cut.
+const fn kept_ns(core: &Core) -> u64 {
+    match core.config.history_ns {
+        AUTO_HISTORY_NS => DEFAULT_HISTORY_NS,
+        ns => ns,
+    }
 }
 
 impl History {
@@ -95,7 +107,18 @@ impl History {
 
     /// Starts over with a new state, whose last sequence number is `last`.
     pub fn begin(&mut self, last: SequenceNumber) {
-        *self = Self { is_wanted: self.is_wanted, changed: last, ..Self::default() };
+        *self =
+            Self { is_wanted: self.is_wanted, changed: last, cuts: self.cuts, ..Self::default() };
+    }
+
+    /// How often this process has cut the history.
+    pub const fn cuts(&self) -> u64 {
+        self.cuts.count()
+    }
+
+    /// The last cut, while the history is shorter because of it.
+    pub fn last_cut(&self, core: &Core, now: Nanos) -> Option<CutStatus> {
+        self.cuts.status(now, kept_ns(core))
     }
 
     /// The age of the floor; `None` if this node has no mark from that time.
@@ -147,17 +170,12 @@ impl History {
     }
 
     /// Drops the older half of this replica's history, once in a while, but nothing from `limit`
-    /// on. Returns where the history begins if something was dropped.
-    pub fn shorten(
-        &mut self,
-        core: &mut Core,
-        now: Nanos,
-        limit: SequenceNumber,
-    ) -> Option<SequenceNumber> {
-        let floor = core.replicated.local_floor()?;
+    /// on.
+    pub fn shorten(&mut self, core: &mut Core, now: Nanos, limit: SequenceNumber, why: CutReason) {
+        let Some(floor) = core.replicated.local_floor() else { return };
         let last = core.machine.last_seq();
         if now < self.next_shortening || floor > last || floor >= limit {
-            return None;
+            return;
         }
         self.next_shortening = now.plus(RETRY_NS);
         let half = (last.0 - floor.0) / 2;
@@ -169,12 +187,12 @@ impl History {
         }
         let to = to.min(limit);
         if to <= floor {
-            return None;
+            return;
         }
         // A read from here on may be rounded down to the state just before.
         let to = core.replicated.timeline().whole_after(to.prev()).next();
         core.replicated.shorten_history(&mut *core.machine, to);
-        Some(to)
+        self.cuts.add(now, why, to);
     }
 
     /// Whether requests may have made a floor due. Fast writes can fill a small disk, or reach the
@@ -194,7 +212,7 @@ impl History {
     ) -> Option<WriteBatch> {
         self.checked = self.changed;
         let is_auto = core.config.history_ns == AUTO_HISTORY_NS;
-        let keep_ns = if is_auto { DEFAULT_HISTORY_NS } else { core.config.history_ns };
+        let keep_ns = kept_ns(core);
         let floor = core.replicated.floor();
 
         // Old versions need disk space, and a range delete counts towards the limit until the floor
@@ -211,20 +229,18 @@ impl History {
         }
         let leads = core.is_running_leader();
         let floor_helps = leads && !space.log_is_full() && floor < Some(self.changed);
-        if !floor_helps && let Some(to) = self.shorten(core, now, useful) {
-            log::warn!(
-                "history: disk space is short, so this node drops its history before sequence={to}"
-            );
+        if !floor_helps {
+            self.shorten(core, now, useful, CutReason::DiskSpace);
         }
         if !leads || space.log_is_full() || now < self.next_try {
             return None;
         }
         let mut pause_ns = RETRY_NS;
+        let aged = self.due(now, keep_ns, false);
         let next = match floor {
             None => self.is_awaited(core).then_some(SequenceNumber::ZERO),
             Some(_) if is_short => self.due(now, keep_ns, true).map(|next| next.min(early_limit)),
             Some(floor) if is_auto => {
-                let aged = self.due(now, keep_ns, false);
                 let old = aged.map(|aged| aged.min(self.budget.floor(core, space, now)));
                 // Apply raises no floor beyond the last write, so a higher one would stay due.
                 let crowding = self.small_disk.floor_for_room(core, space, now);
@@ -234,10 +250,17 @@ impl History {
                 }
                 old.max(crowding).filter(|next| *next > floor)
             }
-            Some(_) => self.due(now, keep_ns, false),
+            Some(_) => aged,
         };
         let next = next.filter(|_| peers.lacks(core, FEATURE_HISTORY).is_none())?;
         self.next_try = now.plus(pause_ns);
+
+        // An automatic history also keeps older versions while they fit in its budget.
+        if floor.is_some() && (Some(next) > aged || (is_auto && is_short)) {
+            let why = if has_many_deletes { CutReason::RangeDeletes } else { CutReason::DiskSpace };
+            self.cuts.add(now, why, next);
+        }
+
         // The apply step would round a number inside a batch down, and free too little.
         Some(WriteBatch::floor(core.replicated.timeline().whole_after(next)))
     }

@@ -12,6 +12,10 @@
 //! therefore loses only the time without a leader. A restarted node cannot know when it received
 //! the entry, so the leader writes checkpoints.
 //!
+//! A leader whose disk has no room even for renewals refuses them, but remembers them. It writes no
+//! CLOCK entry, which would end their leases. It revokes only the expired leases that nobody has
+//! tried to renew.
+//!
 //! Invariants:
 //! - The time in an entry is taken after all of its renewals have arrived. So a lease lasts for its
 //!   TTL from the moment at which its client sent the renewal.
@@ -23,13 +27,14 @@
 
 use crate::replica::Phase;
 use crate::replica::core::Core;
+use crate::replica::disk::space::Space;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::lease::{LeaseChange, Renewals};
-use beachdb_base::limits::{MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
+use beachdb_base::limits::{MAX_LEASES, MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
 use beachdb_base::{LeaseId, LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
 use beachdb_raft::{Entry, Role};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const MS: u64 = 1_000_000;
 /// The shortest time before an entry for which no client waits, and before a second attempt.
@@ -108,6 +113,8 @@ pub(crate) struct LeaseClock {
     /// The rounds that wait for the next entry, and their leases.
     rounds: BTreeSet<u64>,
     ids: BTreeSet<LeaseId>,
+    /// The leases whose renewal had no room on the disk, with the time until which it would last.
+    unlogged: BTreeMap<LeaseId, u64>,
     /// The highest urgency of these rounds.
     urgency: Urgency,
     /// Nothing is proposed before this time.
@@ -118,6 +125,8 @@ pub(crate) struct LeaseClock {
     /// The last entry that this node has proposed since it leads.
     proposed: LogIndex,
     proposed_at: Nanos,
+    /// Whether the last entry that was due is a revocation.
+    is_revoking: bool,
 }
 
 impl LeaseClock {
@@ -171,6 +180,7 @@ impl LeaseClock {
     pub fn step_down(&mut self, core: &Core, now: Nanos) {
         self.rounds.clear();
         self.ids.clear();
+        self.unlogged.clear();
         self.urgency = Urgency::MayWait;
         if self.leads.take().is_some() {
             self.had_leader(core, now);
@@ -196,6 +206,34 @@ impl LeaseClock {
         }
     }
 
+    /// Remembers renewals for which the disk has no room.
+    pub fn keep_unlogged(&mut self, core: &Core, now: Nanos, ids: &[LeaseId]) {
+        let now_ms = self.now_ms(now);
+        for id in ids {
+            if let Some(lease) = core.replicated.leases().get(*id) {
+                self.unlogged.insert(*id, now_ms.saturating_add(lease.ttl_ms));
+            }
+        }
+    }
+
+    /// The revocation of an expired lease that nobody has tried to renew, for a leader without room
+    /// for renewals. The nodes that wait for a round repeat it.
+    fn revoke_abandoned(&mut self, core: &Core, now: Nanos) -> Option<WriteBatch> {
+        let waiting = Vec::from_iter(std::mem::take(&mut self.ids));
+        self.keep_unlogged(core, now, &waiting);
+        self.rounds.clear();
+        if self.is_in_flight(core) {
+            return None;
+        }
+
+        let now_ms = self.now_ms(now);
+        self.unlogged.retain(|_, until_ms| *until_ms >= now_ms);
+        let mut expired = core.replicated.leases().expired(now_ms);
+        let id = expired.find(|id| !self.unlogged.contains_key(id))?;
+        self.is_revoking = true;
+        Some(WriteBatch::lease(&LeaseChange::Revoke { id, user: None }))
+    }
+
     /// When this node may propose its next entry; `None`: it cannot propose one now.
     pub fn next_entry(&self, core: &Core) -> Option<Nanos> {
         let leads = self.leads.is_some_and(|(term, _)| term == core.raft.term());
@@ -219,14 +257,14 @@ impl LeaseClock {
         self.proposed > core.machine.applied().0
     }
 
-    /// When this node has an entry to propose. Checkpoints wait while it `lacks_space`.
-    pub fn due_at(&self, core: &Core, lacks_space: impl FnOnce() -> bool) -> Option<Nanos> {
+    /// When this node has an entry to propose. Checkpoints wait while it lacks space.
+    pub fn due_at(&self, core: &Core, space: &Space) -> Option<Nanos> {
         let due = if self.rounds.is_empty() {
             let mut due = self.time_of(core.replicated.leases().next_due_ms()?);
             if self.is_in_flight(core) {
                 return None;
             }
-            if core.machine.room() == WriteRoom::Ok && !lacks_space() {
+            if core.machine.room() == WriteRoom::Ok && !space.is_read_only(core) {
                 due = due.min(self.next_checkpoint);
             }
             due.max(self.next_timer)
@@ -241,27 +279,36 @@ impl LeaseClock {
     }
 
     /// Ends a turn, and returns the entry that this node is to propose now.
-    pub fn take_due(
-        &mut self,
-        core: &Core,
-        now: Nanos,
-        lacks_space: impl FnOnce() -> bool,
-    ) -> Option<WriteBatch> {
+    pub fn take_due(&mut self, core: &Core, now: Nanos, space: &Space) -> Option<WriteBatch> {
         if self.leads.is_none() {
             if let Some(at) = core.raft.leader_heard().filter(|at| *at > self.stopwatch.since) {
                 self.had_leader(core, at);
             }
             return None;
         }
-        if self.due_at(core, lacks_space).is_none_or(|due| now < due) {
+        if self.due_at(core, space).is_none_or(|due| now < due) {
             return None;
         }
 
         // Delay the next attempt in case this one fails. A successful proposal cancels the delay.
         self.next_entry = now.plus(PAUSE_NS);
+        if !space.has_room_for_renewals(core) {
+            return self.revoke_abandoned(core, now);
+        }
+        self.is_revoking = false;
+
+        // The renewals that had no room join this entry, which could otherwise end their leases.
+        const { assert!(MAX_LEASES <= MAX_RENEWED_LEASES) };
+        let now_ms = self.now_ms(now);
+        if !self.unlogged.is_empty() {
+            let unlogged = std::mem::take(&mut self.unlogged).into_iter();
+            self.ids.extend(unlogged.filter(|(_, until_ms)| *until_ms >= now_ms).map(|(id, _)| id));
+            self.ids.retain(|id| core.replicated.leases().get(*id).is_some());
+        }
+
         // While an entry is in flight, propose none that would end a lease. The lease's renewal may
         // be waiting for the entry in flight.
-        let is_due = |due_ms| due_ms <= self.now_ms(now);
+        let is_due = |due_ms| due_ms <= now_ms;
         if self.is_in_flight(core) && core.replicated.leases().next_due_ms().is_some_and(is_due) {
             return None;
         }
@@ -274,7 +321,7 @@ impl LeaseClock {
         }
         let rounds = self.rounds.iter().copied().collect();
         let renewals = Renewals { rounds, ids: self.ids.iter().copied().collect() };
-        let change = LeaseChange::Clock { now_ms: self.now_ms(now), renewals };
+        let change = LeaseChange::Clock { now_ms, renewals };
         Some(WriteBatch::lease(&change))
     }
 
@@ -296,7 +343,7 @@ impl LeaseClock {
             self.next_timer = now;
             self.next_checkpoint = now;
         }
-        if self.proposed == index && leases.has_overdue() {
+        if self.proposed == index && (self.is_revoking || leases.has_overdue()) {
             // More leases were due than one entry ends.
             self.next_timer = now;
         }

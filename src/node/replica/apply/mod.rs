@@ -10,14 +10,15 @@
 //! slices of `APPLY_SLICE_BYTES`, so that other work has its turn.
 //!
 //! Apply [waits for the disk](disk_wait) if the entries are no longer in memory, if an entry needs
-//! keys that are not in memory ([`conditions`], [`txns`]), and during a [`split`].
+//! keys that are not in memory ([`conditions`], [`txns`], [`small_ranges`]), and during a
+//! [`split`].
 //!
 //! Apply *pauses* in these cases:
 //! - A snapshot is being installed.
 //! - The state machine has no room until a flush ends. A follower's log then grows up to a limit. A
-//!   leader does not pause, because admission reserves room for its writes. A replay does not pause
-//!   if the flush waits for disk space: it rebuilds the memtables from before the restart, and can
-//!   serve reads.
+//!   leader pauses only after an entry that has deleted many keys, because admission reserves room
+//!   for its other writes. A replay does not pause if the flush waits for disk space: it rebuilds
+//!   the memtables from before the restart, and can serve reads.
 //! - There are more range deletes than compaction keeps up with. A leader limits those that it
 //!   admits, but its log may have thousands of others when it is elected. The entry that raises the
 //!   history floor past them may come later, so the replica drops a part of its own [`history`].
@@ -54,7 +55,9 @@ use conditions::Conditions;
 use deleted_keys::DeletedKeys;
 use disk_wait::{DiskWait, Need};
 use history::History;
+use history_cuts::CutReason;
 use lease_clock::LeaseClock;
+use small_ranges::{CostlyRanges, SmallRanges};
 use split::Splitting;
 use std::sync::Arc;
 use txns::{EntryState, Txns};
@@ -70,7 +73,10 @@ pub mod disk_wait;
 pub mod dry_run;
 pub mod history;
 pub mod history_budget;
+pub mod history_cuts;
 pub mod lease_clock;
+pub mod lease_rights;
+pub mod small_ranges;
 pub mod split;
 pub mod txn_facts;
 pub mod txns;
@@ -78,6 +84,9 @@ pub mod user_changes;
 
 /// The payload bytes that are applied in one step, before the node turns to other work.
 pub(crate) const APPLY_SLICE_BYTES: usize = 4 << 20;
+
+/// An entry that deletes more keys takes far more memory in the memtable than in the log.
+const MANY_DELETES: u64 = 64;
 
 /// The progress of the apply step, and the state that is derived from applied entries.
 #[derive(Debug)]
@@ -98,6 +107,8 @@ pub(crate) struct Applier {
     /// The log has so many segments that the replayed entries are flushed after the replay.
     flushes_replay: bool,
 
+    /// Whether the last entry has deleted [many keys](MANY_DELETES).
+    has_deleted_many: bool,
     /// When the last slice was applied. The time of the next event shows how long that took.
     slice_started_at: Option<Nanos>,
     /// The size of the log after the last flush. Whole segments and a tail remain.
@@ -105,6 +116,8 @@ pub(crate) struct Applier {
     wait: DiskWait,
     conditions: Conditions,
     txns: Txns,
+    small_ranges: SmallRanges,
+    pub costly_ranges: CostlyRanges,
     pub split: Splitting,
     pub history: History,
     pub lease_clock: LeaseClock,
@@ -146,6 +159,8 @@ pub(crate) struct Applied {
 pub(crate) enum ReplayLack {
     /// It must apply the log up to this index.
     Entries(LogIndex),
+    /// It is new, and must apply the entry that added it.
+    Addition,
     /// It must learn the commit index from a leader.
     Leader,
 }
@@ -164,11 +179,14 @@ impl Applier {
             has_client_data: applied > LogIndex::ZERO,
             opened_at: applied,
             flushes_replay: core.log.stats().segments > max_segments,
+            has_deleted_many: false,
             slice_started_at: None,
             log_bytes_at_flush: 0,
             wait: DiskWait::default(),
             conditions: Conditions::default(),
             txns: Txns::default(),
+            small_ranges: SmallRanges::default(),
+            costly_ranges: CostlyRanges::default(),
             split: Splitting::default(),
             history: History::default(),
             lease_clock: LeaseClock::default(),
@@ -205,13 +223,8 @@ impl Applier {
         let is_replayed = self.has_caught_up(core) && std::mem::take(&mut self.flushes_replay);
 
         // The history is shortened first, so that the compaction below can drop range deletes.
-        if core.machine.applied().0 < self.commit
-            && has_too_many_range_deletes(&*core.machine)
-            && let Some(to) = self.history.shorten(core, now, SequenceNumber::MAX)
-        {
-            log::warn!(
-                "history: range deletes hold up the log, so this node drops its history before sequence={to}"
-            );
+        if core.machine.applied().0 < self.commit && has_too_many_range_deletes(&*core.machine) {
+            self.history.shorten(core, now, SequenceNumber::MAX, CutReason::RangeDeletes);
         }
         core.machine.maintain(now, wants_flush || log_is_large || is_replayed);
 
@@ -235,13 +248,17 @@ impl Applier {
             return true;
         }
 
-        // After its replay, a leader needs no check, because admission has reserved the room.
-        let is_leader = core.raft.role() == Role::Leader;
-        if (is_leader && self.has_caught_up(core)) || core.machine.room() == WriteRoom::Ok {
+        // Admission has reserved the room for a leader's writes, but only for their own bytes.
+        let is_admitted = core.raft.role() == Role::Leader && self.has_caught_up(core);
+        if (is_admitted && !self.has_deleted_many) || core.machine.room() == WriteRoom::Ok {
             return false;
         }
 
-        // The memtables are full. Only a replay whose flush waits for disk space continues.
+        // The memtables are full. If the flush waits for disk space, a replay continues, and so
+        // does a leader, whose deletes may free that space.
+        if is_admitted {
+            return core.machine.read_only_reason().is_none();
+        }
         self.has_caught_up(core) || core.machine.read_only_reason().is_none()
     }
 
@@ -283,7 +300,9 @@ impl Applier {
             //    nothing, and can be repeated.
             let batch = self.txns.decoded_mut().parse(entry.index, &entry.payload);
             let batch = batch.map_err(|e| not_a_batch(entry, &e))?;
-            let judged = match self.judge(core, now, &entries[n..], &batch) {
+            let judged = self.judge(core, now, &entries[n..], &batch);
+            let judged = judged.and_then(|it| self.add_tombstones(core, now, entry, &batch, it));
+            let judged = match judged {
                 Ok(judged) => judged,
                 Err(need) => {
                     self.wait.begin(need, entries[n..].to_vec());
@@ -297,6 +316,7 @@ impl Applier {
             let at = (entry.index, entry.term);
             let outcome = core.replicated.apply(&mut *core.machine, at, batch, &judged);
             let outcome = outcome.map_err(|e| FatalError::new("apply", e))?;
+            self.has_deleted_many = judged.deleted_keys() > MANY_DELETES;
             self.wait.forget_fault();
             self.checksum.add(entry, core.machine.last_seq());
 
@@ -358,6 +378,34 @@ impl Applier {
         }
     }
 
+    /// Completes the verdict on a marked batch with the keys of its small ranges.
+    fn add_tombstones(
+        &mut self,
+        core: &mut Core,
+        now: Nanos,
+        entry: &Entry,
+        batch: &BatchRef<'_>,
+        judged: Judged,
+    ) -> Result<Judged, Need> {
+        if !batch.wants_tombstones()
+            || !matches!(judged, Judged::Apply)
+            || !core.replicated.takes(entry.index, batch)
+        {
+            return Ok(judged);
+        }
+
+        let found = self.small_ranges.tombstones(&*core.machine, batch, &mut self.costly_ranges);
+        if let Some(fault) = self.small_ranges.take_fault() {
+            core.read_faults.met(now, &fault.to_string());
+        }
+        match found {
+            Ok(tombstones) => Ok(Judged::Tombstones(tombstones)),
+            Err(read) => {
+                Err(Need::Job(core.jobs.spawn(JobOwner::of::<SmallRanges>(), Lane::Replica, read)))
+            }
+        }
+    }
+
     /// Updates the derived state after an entry was applied, and returns the entry's result.
     fn update_derived_state(
         &mut self,
@@ -376,16 +424,16 @@ impl Applier {
             }
             _ => Vec::new(),
         };
-        let txn = self.record_judged_changes(core, batch, judged, outcome);
+        if self.keeps_changes(core) {
+            self.buffer_changes(core, batch, &judged, outcome);
+        }
+        let txn = self.record_judged_changes(core, judged, outcome);
 
         // The history floor has to pass the range delete of a split, too.
         let changes_range = matches!(batch.internal(), Some(Op::Keys(_)));
         if changes_range || (batch.internal().is_none() && outcome.has_operations()) {
             self.has_client_data = true;
             self.history.changed(core.machine.last_seq());
-        }
-        if self.keeps_changes(core) {
-            self.buffer_changes(batch, outcome);
         }
         self.conditions.applied(entry.index, batch, outcome);
 
@@ -407,6 +455,7 @@ impl Applier {
         owner.is::<Self>()
             || owner.is::<Conditions>()
             || owner.is::<Txns>()
+            || owner.is::<SmallRanges>()
             || owner.is::<Splitting>()
             || owner.is::<History>()
     }
@@ -424,6 +473,12 @@ impl Applier {
         }
         if owner.is::<Txns>() {
             return Ok(self.txn_read_done(core, step.now, done));
+        }
+        if owner.is::<SmallRanges>() {
+            // A snapshot may have ended the wait.
+            let Some(entries) = self.wait.end(Need::Job(done.id)) else { return Ok(None) };
+            self.small_ranges.add(*done.output.downcast().expect("the output of a slice's read"));
+            return Ok(Some(entries));
         }
         if owner.is::<History>() {
             self.history.job_done(done);
@@ -557,6 +612,7 @@ impl Applier {
         self.checksum = Checksum::new(index, core.machine.last_seq());
         self.conditions.installed();
         self.txns.installed();
+        self.small_ranges = SmallRanges::default();
         self.begin_history(core);
         self.lease_clock.installed(core, now);
         self.user_changes.applied(now);
@@ -568,6 +624,7 @@ impl Applier {
         let floor = core.replicated.local_floor();
         let last = core.machine.last_seq();
         core.machine.keep_history(floor);
+        core.machine.keep_only(core.replicated.regions().range());
         self.recent_changes = ChangeBuffer::new(core.config.change_buffer_bytes);
         if floor.is_some() {
             self.recent_changes.reset(last);
@@ -601,13 +658,23 @@ impl Applier {
 
     /// Buffers the changes of a plain batch for watches. [`Self::keys_changed`] buffers those of
     /// transactions and leases.
-    fn buffer_changes(&mut self, batch: &BatchRef<'_>, outcome: Outcome) {
+    fn buffer_changes(
+        &mut self,
+        core: &Core,
+        batch: &BatchRef<'_>,
+        judged: &Judged,
+        outcome: Outcome,
+    ) {
         if let Outcome::Written(SessionOutcome { first_seq, .. }) = outcome
             && outcome.has_operations()
             && batch.internal().is_none()
             && !batch.is_txn()
         {
-            self.recent_changes.add_batch(first_seq, batch);
+            if core.replicated.versions_puts() && !beachdb_base::planted!(PutResetsVersion) {
+                self.recent_changes.version_puts(first_seq);
+            }
+            let tombstones = if let Judged::Tombstones(keys) = judged { &keys[..] } else { &[] };
+            self.recent_changes.add_batch(first_seq, batch, tombstones);
         }
     }
 
@@ -616,7 +683,6 @@ impl Applier {
     fn record_judged_changes(
         &mut self,
         core: &Core,
-        batch: &BatchRef<'_>,
         judged: Judged,
         outcome: Outcome,
     ) -> Option<KeptTxn> {
@@ -635,17 +701,20 @@ impl Applier {
                 // The leases that ended have the last sequence numbers of the entry.
                 let last = core.machine.last_seq();
                 let numbers_keys_only = core.replicated.numbers_keys_only();
-                let mut numbered: Vec<_> = endings.iter().map(|ending| ending.changes()).collect();
-                numbered.retain(|changes| !numbers_keys_only || !changes.is_empty());
+                let mut numbered: Vec<_> = endings.into_iter().map(|ending| ending.keys).collect();
+                numbered.retain(|keys| !numbers_keys_only || !keys.is_empty());
 
                 let first = last.0 + 1 - numbered.len() as u64;
-                for (changes, seq) in numbered.into_iter().zip(first..) {
-                    self.keys_changed(core, SequenceNumber(seq), changes, Vec::new());
+                for (keys, seq) in numbered.into_iter().zip(first..) {
+                    self.conditions.lease_ended(&keys);
+                    if self.keeps_changes(core) {
+                        self.recent_changes.add_deletes(SequenceNumber(seq), &keys);
+                    }
                 }
                 self.history.changed(last);
                 None
             }
-            (Outcome::Duplicate(_), _) => core.replicated.kept_txn(batch).cloned(),
+            (_, Judged::Duplicate(stored)) => stored.txn,
             _ => None,
         }
     }

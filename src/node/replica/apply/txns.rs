@@ -13,13 +13,14 @@
 //!
 //! Invariants:
 //! - Nothing is applied while the job runs, so what it reads is the state before the entry.
-//! - A duplicate or refused transaction needs no reads.
+//! - A retry reads only the row with its outcome. A write that its session refuses reads nothing.
 //! - An installed snapshot invalidates everything here.
 //!
 //! [`disk_wait`](super::disk_wait) describes what follows a failed read.
 
 use super::change_buffer::ChangeBuffer;
 use super::decoded::DecodedTxns;
+use super::lease_rights::LeaseRights;
 use crate::ReadFault;
 use crate::replica::apply::txn_facts::stale_attachments::StaleAttachments;
 use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFacts};
@@ -28,9 +29,13 @@ use crate::replica::jobs::JobOwner;
 use crate::replica::jobs::OwnedJobs;
 use crate::replica::machine::Machine;
 use crate::replica::rows::{Judged, Outcome, Replicated};
+use crate::types::FEATURE_LEASE_RIGHTS;
+use beachdb_base::LeaseId;
 use beachdb_base::LogIndex;
+use beachdb_base::access::changes_users;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, Op, kind};
-use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
+use beachdb_base::lease::LeaseChange;
+use beachdb_base::txn::{CompareTarget, Txn, TxnOp, TxnRefusal};
 use beachdb_engine::AheadKey;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_raft::Entry;
@@ -47,6 +52,7 @@ const WAITING_BYTES: usize = 1 << 20;
 pub(crate) struct Txns {
     /// What has been read for the entry at which apply waits.
     facts: TxnFacts,
+    lease_rights: LeaseRights,
     decoded: DecodedTxns,
     /// The job that reads ahead, and the entry of its first key. There is only one, so that a
     /// thread of the lane is free for other reads.
@@ -132,6 +138,11 @@ impl Txns {
         batch: &BatchRef<'_>,
         clock_ms: impl FnOnce() -> u64,
     ) -> Result<Option<Judged>, ReadAnswers> {
+        if let Some(write) = state.rows.repeated(entry.index, batch) {
+            let step = self.facts.outcome_of(write, &state.before());
+            return Ok(Some(Judged::Duplicate(self.decided(step)?)));
+        }
+
         // A transaction has its own checks, and may have to read keys to choose its branch.
         if batch.is_txn() {
             return self.judge_txn(state, entry, batch).map(Some);
@@ -144,8 +155,7 @@ impl Txns {
             return Ok(Some(Judged::Misplaced(outcome)));
         }
 
-        // A plain write needs no reads. Neither does a write that its session rejects or has
-        // already applied.
+        // A plain write needs no reads. Neither does a write that its session rejects.
         let depends_on_state = batch.has_conditions() || batch.is_lease();
         if !depends_on_state || !state.rows.takes(entry.index, batch) {
             return Ok(Some(Judged::Apply));
@@ -153,7 +163,13 @@ impl Txns {
 
         // A lease that ends deletes its keys, so those must be known.
         let Some(change) = batch.lease() else { return Ok(None) };
-        let ended = state.rows.leases().ended_by(&change, clock_ms());
+        let mut ended = state.rows.leases().ended_by(&change, clock_ms());
+        if let LeaseChange::Revoke { user: Some(user), .. } = &change
+            && state.rows.features() & FEATURE_LEASE_RIGHTS != 0
+            && self.first_foreign(state, user, ended.iter().copied())?.is_some()
+        {
+            ended.clear();
+        }
         let step = self.facts.keys_of(&ended, &state.before());
         Ok(Some(Judged::Leases(change, self.decided(step)?)))
     }
@@ -176,14 +192,39 @@ impl Txns {
         }
 
         let values = txn.values(&entry.payload);
-        let step = self.facts.plan(&txn, &values, batch.is_large_txn(), &state.before());
+        let mut step = self.facts.plan(&txn, &values, batch.is_large_txn(), &state.before());
+        if let Some(user) = batch.lease_user()
+            && let Step::Decided(Ok(decision)) = &step
+        {
+            let leases = decision.plan.attached().map(|(_, lease)| lease);
+            // No user has a name that is not text.
+            match self.first_foreign(state, str::from_utf8(user).unwrap_or_default(), leases) {
+                Ok(None) => {}
+                Ok(Some(lease)) => step = Step::Decided(Err(TxnRefusal::ForeignLease(lease))),
+                Err(read) => step = Step::Read(read),
+            }
+        }
         if matches!(step, Step::Read(_)) {
             self.decoded.keep(entry.index, &entry.payload, &txn);
         }
         Ok(Judged::Txn { verdict: self.decided(step)?, uses_leases: txn.uses_leases() })
     }
 
-    /// Keeps the knowledge of stale attachments up to date with an entry that was applied.
+    /// See [`LeaseRights::first_foreign`].
+    fn first_foreign(
+        &mut self,
+        state: EntryState<'_>,
+        user: &str,
+        leases: impl Iterator<Item = LeaseId>,
+    ) -> Result<Option<LeaseId>, ReadAnswers> {
+        let who = (state.rows.users(), user);
+        match self.lease_rights.first_foreign(&mut self.facts, &state.before(), who, leases) {
+            Step::Decided(foreign) => Ok(foreign),
+            Step::Read(read) => Err(read),
+        }
+    }
+
+    /// Keeps the knowledge of attachments up to date with an entry that was applied.
     pub fn follow_attachments(
         &mut self,
         core: &Core,
@@ -191,6 +232,7 @@ impl Txns {
         judged: &Judged,
         outcome: Outcome,
     ) {
+        self.lease_rights.entry_applied(changes_users(batch.as_bytes()));
         let attachments = self.facts.stale_attachments();
         match (judged, outcome) {
             // A split leaves attachments behind, which a new lease with the same id would inherit.
@@ -201,9 +243,12 @@ impl Txns {
                 endings.iter().for_each(|lease| attachments.ended(lease.id))
             }
             (Judged::Txn { verdict: Ok(decision), .. }, Outcome::Written(_)) => {
-                attachments.txn_applied(decision)
+                self.lease_rights.txn_applied(core.replicated.users(), &decision.plan);
+                attachments.txn_applied(decision);
             }
-            (Judged::Apply, Outcome::Written(_)) if batch.internal().is_none() => {
+            (Judged::Apply | Judged::Tombstones(_), Outcome::Written(_))
+                if batch.internal().is_none() =>
+            {
                 attachments.batch_applied(batch);
             }
             _ if matches!(batch.internal(), Some(Op::Keys(_))) => {

@@ -116,19 +116,26 @@ pub fn region_dir(root: &Path, region: RegionId) -> PathBuf {
     root.join(REGIONS_DIR).join(region.to_string())
 }
 
-/// The regions that have a replica in `root/regions`. Also finishes the removals that a crash has
-/// interrupted. Blocks.
-pub fn hosted(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, HomeError> {
+/// The regions that have a directory in `root/regions`, in any state. Blocks.
+pub(crate) fn listed(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, IoError> {
     let parent = root.join(REGIONS_DIR);
     if !disk.exists(root)? || !disk.exists(&parent)? {
         return Ok(Vec::new());
     }
+    let named = disk.list(&parent)?.into_iter().filter_map(|entry| {
+        let region = RegionId(entry.name.parse().ok()?);
+        (region.is_valid() && entry.name == region.to_string()).then_some(region)
+    });
+    let mut regions: Vec<RegionId> = named.collect();
+    regions.sort();
+    Ok(regions)
+}
+
+/// The regions that have a replica in `root/regions`. Also finishes the removals that a crash has
+/// interrupted. Blocks.
+pub fn hosted(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, HomeError> {
     let mut regions = Vec::new();
-    for entry in disk.list(&parent)? {
-        let region = RegionId(entry.name.parse().unwrap_or_default());
-        if !region.is_valid() || entry.name != region.to_string() {
-            continue;
-        }
+    for region in listed(disk, root)? {
         let dir = region_dir(root, region);
         match Home::read(disk, &dir)? {
             Home::Vacant => {}

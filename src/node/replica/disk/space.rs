@@ -12,7 +12,8 @@
 //! Little data needs less space for that, so the file grows with the data.
 //!
 //! New sessions count as deletes, because a client may need one for its deletes. So do changes of
-//! users, because they can stop the user who fills the disk.
+//! users, because they can stop the user who fills the disk. Renewals of leases may use a part of
+//! the reserve ([`Space::has_room_for_renewals`]), because a lease that expires deletes its keys.
 //!
 //! While space is low, applied entries are flushed every second, because deletes free nothing
 //! before their flush. The log also prepares no spare segments. Flushes and compactions can use
@@ -63,6 +64,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
+use beachdb_engine::WriteRoom;
 use beachdb_env::{Completion, Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::message::Append;
 use beachdb_raft::{Entry, IoId};
@@ -267,6 +269,25 @@ impl Space {
         let reserve = self.reserve.usual_bytes();
         self.free_bytes().is_some_and(|free| free < reserve / 2)
             && self.logged_while_low > self.low_log_bytes()
+    }
+
+    /// Whether a leader may log renewals of leases. They leave half of the protected reserve to
+    /// deletes, and all of the log's own reserve. The flush of each second frees their space again.
+    pub fn has_room_for_renewals(&self, core: &Core) -> bool {
+        if !self.is_read_only(core) {
+            return true;
+        }
+        let cannot_flush = core.machine.read_only_reason().is_some();
+        if self.log_full
+            || self.data_dir.lost().is_some()
+            || (cannot_flush && core.machine.room() != WriteRoom::Ok)
+            || beachdb_base::planted!(FullLeaderRefusesRenewals)
+        {
+            return false;
+        }
+        let kept = self.reserve.usual_bytes().min(self.needed_bytes) / 2;
+        self.logged_while_low <= self.low_log_bytes()
+            || self.free_now(core).is_none_or(|free| free >= kept)
     }
 
     /// The bytes that the log may always write after the space has become low.

@@ -8,6 +8,7 @@ use super::{
 };
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
+use beachdb_base::region::KeyRange;
 use beachdb_base::txn;
 use beachdb_base::usage::{KeyCounts, Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
@@ -279,6 +280,14 @@ impl Retention for EngineMachine {
         self.engine.keep_history(floor);
     }
 
+    fn keep_only(&mut self, range: &KeyRange) {
+        self.engine.keep_only(range);
+    }
+
+    fn free(&mut self, lost: &KeyRange) {
+        self.compact(&lost.start, &lost.end);
+    }
+
     fn sample_history(&self, budget_bytes: u64) -> Option<crate::DiskRead<SequenceNumber>> {
         let job = self.engine.sample_history(budget_bytes)?;
         Some(Box::new(move || Ok(job.run()?)))
@@ -294,6 +303,19 @@ impl Writer for EngineMachine {
         internal: &[InternalOp],
     ) -> Applied {
         let applied = self.engine.apply(index, term, user, internal);
+        self.note_freeze();
+        applied
+    }
+
+    fn apply_with_tombstones(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        user: BatchRef<'_>,
+        tombstones: &beachdb_base::batch::Tombstones,
+        internal: &[InternalOp],
+    ) -> Applied {
+        let applied = self.engine.apply_with_tombstones(index, term, user, tombstones, internal);
         self.note_freeze();
         applied
     }
@@ -323,12 +345,8 @@ impl Writer for EngineMachine {
         applied
     }
 
-    fn continue_entry(
-        &mut self,
-        changes: &[(Vec<u8>, txn::Change)],
-        internal: &[InternalOp],
-    ) -> Applied {
-        self.engine.continue_entry(changes, internal)
+    fn continue_entry(&mut self, deleted: &[Bytes], internal: &[InternalOp]) {
+        self.engine.continue_entry(deleted, internal);
     }
 
     fn skip_seqs(&mut self, last: SequenceNumber) {
@@ -337,6 +355,10 @@ impl Writer for EngineMachine {
 
     fn number_keys_only(&mut self) {
         self.engine.number_keys_only();
+    }
+
+    fn version_puts(&mut self) {
+        self.engine.version_puts();
     }
 }
 
@@ -370,7 +392,7 @@ impl Transfer for EngineMachine {
         let sink = sink.into_any().downcast::<EngineSink>().expect("a sink that this machine made");
         let EngineSink { meta, files } = *sink;
         self.installing = Some(meta);
-        self.engine.install(files);
+        self.engine.install(files.condensing_rows(crate::replica::rows::sessions::condense));
     }
 }
 

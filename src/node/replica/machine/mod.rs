@@ -21,8 +21,9 @@
 //! new one (pitfall 25). While an install is in flight, the owner applies nothing, and begins no
 //! other install. `proto-spec/snapshot.md` has the layout.
 
-use beachdb_base::batch::BatchRef;
+use beachdb_base::batch::{BatchRef, Tombstones};
 use beachdb_base::change::{Changes, ChangesOf};
+use beachdb_base::region::KeyRange;
 use beachdb_base::usage::{KeyCounts, Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term, txn};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
@@ -173,6 +174,11 @@ pub(crate) trait Retention: Progress {
     /// open or an install the owner sets the floor again before it calls
     /// [`Background::maintain`].
     fn keep_history(&mut self, floor: Option<SequenceNumber>);
+    /// Frees all versions of the keys outside `range`, which are deleted and never read again.
+    /// After an open or an install the owner calls this again.
+    fn keep_only(&mut self, range: &KeyRange);
+    /// Starts to compact the sstables that have keys of `lost`.
+    fn free(&mut self, lost: &KeyRange);
     /// The job that estimates the lowest floor at which the history has at most `budget_bytes`;
     /// `None` if it is known to be smaller.
     fn sample_history(&self, budget_bytes: u64) -> Option<DiskRead<SequenceNumber>>;
@@ -189,6 +195,15 @@ pub(crate) trait Writer: Retention + Background {
         index: LogIndex,
         term: Term,
         user: Option<BatchRef<'_>>,
+        internal: &[InternalOp],
+    ) -> Applied;
+    /// Like [`Writer::apply`], for a batch whose small ranges get these tombstones.
+    fn apply_with_tombstones(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        user: BatchRef<'_>,
+        tombstones: &Tombstones,
         internal: &[InternalOp],
     ) -> Applied;
     /// Applies the next entry, which contains a transaction. Its changes and those of the rows get
@@ -208,19 +223,18 @@ pub(crate) trait Writer: Retention + Background {
         plan: &txn::Plan,
         internal: &[InternalOp],
     ) -> Applied;
-    /// Makes further changes under the next sequence number, as a part of applying the last entry:
+    /// Deletes ascending keys under the next sequence number, as a part of applying the last entry:
     /// nothing comes between the calls.
-    fn continue_entry(
-        &mut self,
-        changes: &[(Vec<u8>, txn::Change)],
-        internal: &[InternalOp],
-    ) -> Applied;
+    fn continue_entry(&mut self, deleted: &[Bytes], internal: &[InternalOp]);
     /// Leaves out the sequence numbers up to `last`, as a part of applying the last entry: nothing
     /// comes between the two calls.
     fn skip_seqs(&mut self, last: SequenceNumber);
     /// From now on, only changes of keys take sequence numbers. A row carries the last one. After
     /// an open or an install, the owner calls this again.
     fn number_keys_only(&mut self);
+    /// From now on, the version of a plain put is its sequence number. The owner repeats this call
+    /// like the previous one.
+    fn version_puts(&mut self);
 }
 
 /// Snapshots for other replicas, and from them.

@@ -220,7 +220,8 @@ pub enum MachineOutcome {
         term: Term,
         /// The membership in force there, as its description said.
         membership: (LogIndex, Membership),
-        /// The rows under the reserved prefix, by ascending key.
+        /// The rows under the reserved prefix, by ascending key. The outcomes of a session may be
+        /// condensed into one row.
         rows: Vec<(Vec<u8>, Bytes)>,
     },
     /// A snapshot was not installed, and everything is as it was before.

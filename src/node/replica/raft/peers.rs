@@ -3,7 +3,7 @@
 use crate::replica::core::Core;
 use crate::types::{
     FEATURE_DENSE_TABLES, FEATURE_NEW_HISTORY, FEATURE_PRESSURE, FEATURE_PROPOSE,
-    FEATURE_REVISIONS, FEATURE_SESSIONS, FEATURE_TIMELINE, PeerFacts,
+    FEATURE_REVISIONS, FEATURE_SESSIONS, FEATURE_TIMELINE, PeerFacts, RULE_FEATURES,
 };
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::NEW_CLUSTER_MS;
@@ -116,8 +116,11 @@ impl Peers {
     }
 
     /// The first entry of a new cluster. A member that this node has not met does not prevent a
-    /// creation, because it may never return. The timeline can begin later.
+    /// creation or its rules, because it may never return.
     pub fn first_entry(&self, core: &Core) -> fn() -> WriteBatch {
+        if !matches!(self.lacks(core, RULE_FEATURES), Some(Lack::Feature(_))) {
+            return || WriteBatch::creation_with_rules(RULE_FEATURES);
+        }
         match self.lacks(core, FEATURE_REVISIONS) {
             Some(Lack::Feature(_)) => WriteBatch::no_op,
             _ if self.lacks(core, FEATURE_TIMELINE).is_some() => WriteBatch::creation,
@@ -140,7 +143,7 @@ impl Peers {
     pub fn lacks(&self, core: &Core, feature: u64) -> Option<Lack> {
         let is_used = match feature {
             FEATURE_SESSIONS => core.replicated.session_stats().open > 0,
-            _ => core.replicated.features() & feature != 0,
+            _ => core.replicated.features() & feature == feature,
         };
         if is_used {
             return None;
@@ -150,7 +153,7 @@ impl Peers {
         let is_implied =
             feature <= FEATURE_NEW_HISTORY && core.replicated.features() & FOUNDING_FEATURES != 0;
         let lack = others.map(|replica| match self.features.get(&replica) {
-            Some(features) if features & feature != 0 => None,
+            Some(features) if features & feature == feature => None,
             Some(_) => Some(Lack::Feature(replica)),
             None if is_implied => None,
             None => Some(Lack::Unknown(replica)),

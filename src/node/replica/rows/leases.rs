@@ -31,7 +31,6 @@ use crate::types::FEATURE_REVISIONS;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::lease::{ID_BASES, LeaseChange, link_name};
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_LEASES};
-use beachdb_base::txn::Change;
 use beachdb_base::{InternalOp, LeaseId, LogIndex, SequenceNumber};
 use beachdb_proto::ErrorCode;
 use byteorder::{BigEndian, ByteOrder};
@@ -94,6 +93,8 @@ pub(crate) enum LeaseRefusal {
     TooMany,
     #[error("lease {0} belongs to another user")]
     NotOwner(LeaseId),
+    #[error("lease {0} has keys that the user may not write")]
+    ForeignKeys(LeaseId),
 }
 
 /// Counts, for STATS.
@@ -126,7 +127,7 @@ impl LeaseRefusal {
             Self::NotFound(_) => ErrorCode::LeaseNotFound,
             Self::Exists(_) => ErrorCode::LeaseExists,
             Self::TooMany => ErrorCode::LeaseLimit,
-            Self::NotOwner(_) => ErrorCode::PermissionDenied,
+            Self::NotOwner(_) | Self::ForeignKeys(_) => ErrorCode::PermissionDenied,
         }
     }
 }
@@ -158,6 +159,7 @@ impl Lease {
     }
 
     /// Whether `user` may use it. `None` is an admin, or any client of a cluster without logins.
+    /// Without an owner, [its keys](crate::replica::apply::lease_rights) may restrict it further.
     pub fn is_open_to(&self, user: Option<&str>) -> bool {
         user.is_none() || self.owner.is_none() || self.owner.as_deref() == user
     }
@@ -187,13 +189,6 @@ impl Lease {
         let owner = std::str::from_utf8(owner).ok()?;
         let owner = if owner.is_empty() { None } else { Some(owner.into()) };
         Some(Self { ttl_ms, deadline_ms, owner, attachments: AttachmentCount { keys, bytes } })
-    }
-}
-
-impl Ending {
-    /// The deletes of its keys.
-    pub fn changes(&self) -> Vec<(Vec<u8>, Change)> {
-        self.keys.iter().map(|key| (key.to_vec(), Change::Delete)).collect()
     }
 }
 
@@ -303,7 +298,7 @@ impl Leases {
     }
 
     /// The running leases whose deadline is before `now_ms`, the earliest first.
-    fn expired(&self, now_ms: u64) -> impl Iterator<Item = LeaseId> {
+    pub fn expired(&self, now_ms: u64) -> impl Iterator<Item = LeaseId> {
         let running = self.by_deadline.range((NOT_STARTED + 1, LeaseId::ZERO)..);
         running.take_while(move |(deadline_ms, _)| *deadline_ms < now_ms).map(|(_, id)| *id)
     }

@@ -40,16 +40,16 @@ use crate::replica::rows::region_rows::{OTHER_ROWS, OWN_ROW, RegionRefusal, Regi
 use crate::replica::rows::roles::ROLE_ROWS;
 use crate::replica::rows::roster::{ROSTER_ROWS, Roster, RosterRefusal};
 use crate::replica::rows::sessions::{
-    KeptTxn, RowError, SESSION_ROWS, SessionOutcome, SessionRefusal, SessionStats, SessionWrite,
-    Sessions, Verdict,
+    RowError, SESSION_ROWS, SessionOutcome, SessionRefusal, SessionStats, SessionWrite, Sessions,
+    StoredOutcome, Verdict,
 };
 use crate::replica::rows::timeline::{CHUNK_ROWS, MARK_ROWS, SINCE_ROW, Timeline};
 use crate::replica::rows::users::{REQUIRED_ROW, TokenLimit, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS,
-    FEATURE_LEASES, FEATURE_MANY_LOGINS, FEATURE_NEW_HISTORY, FEATURE_RANGE_DELETES,
-    FEATURE_REVISIONS, FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TIMELINE, FEATURE_TXNS,
-    LOG_FEATURES,
+    FEATURE_LEASES, FEATURE_MANY_LOGINS, FEATURE_NEW_HISTORY, FEATURE_PUT_VERSIONS,
+    FEATURE_RANGE_DELETES, FEATURE_REVISIONS, FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES,
+    FEATURE_TIMELINE, FEATURE_TXNS, LOG_FEATURES, RULE_FEATURES,
 };
 use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
@@ -95,27 +95,45 @@ const SESSION_OFFSET_ROW: u8 = b'i';
 /// The byte after [`RESERVED_KEY_PREFIX`] in the key of the revision clock at the last restore.
 const HISTORY_CLOCK_ROW: u8 = b'w';
 
-/// The verdict on an entry that is [taken](Replicated::takes). It depends on the state before the
-/// entry.
+/// The allocation for an entry's rows is kept up to this size.
+const KEPT_ROWS: usize = 4_096;
+
+/// The verdict on an entry, unless its session refuses it. It depends on the state before it.
 #[derive(Debug)]
 pub(crate) enum Judged {
     /// It has no conditions, or all of them hold.
     Apply,
+    /// The same, and its small ranges get these [tombstones](beachdb_base::batch::Tombstones).
+    Tombstones(Vec<Option<Vec<Bytes>>>),
+    /// It is a retry, and its session has kept this row.
+    Duplicate(StoredOutcome),
     /// This condition does not hold.
     Failed(FailedCondition),
     /// A transaction. Even a refused one records that it uses leases.
     Txn { verdict: TxnVerdict, uses_leases: bool },
-    /// The change, and the leases that it ends.
+    /// The change, and the leases that it ends. A refused revocation ends none.
     Leases(LeaseChange, Vec<Ending>),
     /// Its keys are not those of this region.
     Misplaced(Outcome),
 }
 
 impl Judged {
+    /// The keys that the entry deletes without naming them.
+    pub fn deleted_keys(&self) -> u64 {
+        match self {
+            Self::Tombstones(ranges) => ranges.iter().flatten().map(|it| it.len() as u64).sum(),
+            Self::Txn { verdict: Ok(decision), .. } => decision.plan.summary.deleted.iter().sum(),
+            Self::Leases(_, endings) => {
+                endings.iter().map(|it| (it.keys.len() + it.stale.len()) as u64).sum()
+            }
+            _ => 0,
+        }
+    }
+
     const fn failed(&self) -> Option<FailedCondition> {
         match self {
             Self::Failed(failed) => Some(*failed),
-            Self::Apply | Self::Txn { .. } | Self::Leases(..) | Self::Misplaced(_) => None,
+            _ => None,
         }
     }
 }
@@ -309,6 +327,14 @@ impl Replicated {
         Self::read(max_sessions, rows.iter().map(Ok))
     }
 
+    /// The rows of an engine. Blocks on the disk.
+    pub(crate) fn of_engine(
+        max_sessions: usize,
+        engine: &beachdb_engine::Engine,
+    ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        Self::read(max_sessions, engine.each_internal_row().map(|row| row.map_err(Into::into)))
+    }
+
     /// Like [`Replicated::from_rows`], for a source that may fail. It keeps no row, so a start
     /// needs no second copy of the sessions.
     pub(crate) fn read<E: From<RowError>>(
@@ -428,6 +454,11 @@ impl Replicated {
         self.features & FEATURE_REVISIONS != 0
     }
 
+    /// Whether the version of a plain put is its sequence number.
+    pub(crate) const fn versions_puts(&self) -> bool {
+        self.features & FEATURE_PUT_VERSIONS != 0
+    }
+
     /// Reads below this sequence number are refused. Before `beachd recover` or `restore`, such a
     /// number may have named a different state.
     pub(crate) const fn history_from(&self) -> SequenceNumber {
@@ -462,13 +493,13 @@ impl Replicated {
         }
     }
 
-    /// The result that a session keeps of an applied transaction; `None` for other writes.
-    pub(crate) fn kept_txn(&self, batch: &BatchRef<'_>) -> Option<&KeptTxn> {
-        SessionWrite::of(batch).and_then(|write| self.sessions.txn(write))
+    /// The write of a batch, if its session has kept an outcome for it.
+    pub(crate) fn repeated(&self, index: LogIndex, batch: &BatchRef<'_>) -> Option<SessionWrite> {
+        SessionWrite::of(batch).filter(|it| self.sessions.judge(index, *it) == Verdict::Duplicate)
     }
 
     /// Applies one entry: decides its outcome, and passes its operations and rows to the machine
-    /// together. `judged` counts only if it [takes](Self::takes) the entry.
+    /// together. `judged` counts unless its session refuses the entry.
     pub(crate) fn apply(
         &mut self,
         machine: &mut dyn Writer,
@@ -479,6 +510,9 @@ impl Replicated {
         // The entry that records the feature still has the old numbering.
         if self.numbers_keys_only() {
             machine.number_keys_only();
+        }
+        if self.versions_puts() && !beachdb_base::planted!(PutResetsVersion) {
+            machine.version_puts();
         }
         if let Judged::Misplaced(outcome) = judged {
             self.apply_rows(machine, (index, term));
@@ -565,8 +599,12 @@ impl Replicated {
                 self.rows.clear();
                 Ok(Outcome::Floor { index, seq: machine.last_seq(), floor })
             }
+            // Only a downgrade can bring a member to the rules of a later version.
+            Some(Op::NoOp) if batch.rules() & !LOG_FEATURES != 0 => {
+                Err(unknown_features(&[FEATURES_ROW], batch.rules()))
+            }
             Some(Op::NoOp) if batch.is_creation() => {
-                self.uses(FEATURE_REVISIONS);
+                self.uses(FEATURE_REVISIONS | batch.rules());
                 if !beachdb_base::planted!(HistoryBeginsLate) {
                     self.need_history(machine);
                 }
@@ -577,6 +615,10 @@ impl Replicated {
                 machine.apply_txn(index, term, &[], &self.rows);
                 self.rows.clear();
                 Ok(Outcome::Changed { index, seq: machine.last_seq() })
+            }
+            Some(Op::NoOp) if batch.rules() != 0 => {
+                self.uses(batch.rules());
+                Ok(Outcome::Changed { index, seq: self.apply_rows(machine, (index, term)) })
             }
             Some(Op::NoOp) if let Some(mark) = batch.time_mark() => {
                 self.begin_timeline(machine.last_seq());
@@ -642,7 +684,10 @@ impl Replicated {
                 granted.map(|id| Some(Outcome::Granted { id, ttl_ms: *ttl_ms, seq }))
             }
             LeaseChange::Revoke { id, user } => {
-                self.leases.owned(*id, user.as_deref()).map(|_| None)
+                self.leases.owned(*id, user.as_deref()).and_then(|_| match endings {
+                    [] => Err(LeaseRefusal::ForeignKeys(*id)),
+                    _ => Ok(None),
+                })
             }
             LeaseChange::Clock { now_ms, renewals } => {
                 self.leases.advance(*now_ms, &renewals.ids, &mut self.rows);
@@ -653,9 +698,10 @@ impl Replicated {
         for ending in endings {
             self.rows.clear();
             self.leases.end(ending, &mut self.rows);
-            machine.continue_entry(&ending.changes(), &self.rows);
+            machine.continue_entry(&ending.keys, &self.rows);
         }
         self.rows.clear();
+        self.rows.shrink_to(KEPT_ROWS);
         let changed = Outcome::Changed { index, seq: machine.last_seq() };
         outcome.map_or_else(Outcome::LeaseRefused, |granted| granted.unwrap_or(changed))
     }
@@ -668,12 +714,13 @@ impl Replicated {
         batch: BatchRef<'_>,
         judged: &Judged,
     ) -> Applied {
+        if batch.len() > 1 && matches!(judged, Judged::Apply | Judged::Tombstones(_)) {
+            self.timeline.add_batch(machine.last_seq().next(), batch.len(), &mut self.rows);
+        }
         let applied = match judged {
-            Judged::Apply => {
-                if batch.len() > 1 {
-                    self.timeline.add_batch(machine.last_seq().next(), batch.len(), &mut self.rows);
-                }
-                machine.apply(index, term, Some(batch), &self.rows)
+            Judged::Apply => machine.apply(index, term, Some(batch), &self.rows),
+            Judged::Tombstones(keys) => {
+                machine.apply_with_tombstones(index, term, batch, keys, &self.rows)
             }
             Judged::Failed(_) => machine.apply(index, term, None, &self.rows),
             Judged::Txn { verdict, .. } => {
@@ -686,7 +733,7 @@ impl Replicated {
                     Err(_) => machine.apply_txn(index, term, &[], &self.rows),
                 }
             }
-            Judged::Leases(..) | Judged::Misplaced(_) => {
+            Judged::Duplicate(_) | Judged::Leases(..) | Judged::Misplaced(_) => {
                 unreachable!("no user's batch of this region")
             }
         };
@@ -756,6 +803,9 @@ impl Replicated {
                 // supports the other two features.
                 self.uses(FEATURE_LARGE_TXNS | FEATURE_REVISIONS | FEATURE_RANGE_DELETES);
             }
+            if batch.lease_user().is_some() {
+                self.uses(RULE_FEATURES);
+            }
             if let Judged::Txn { uses_leases: true, .. } = judged {
                 self.uses(FEATURE_LEASES);
             }
@@ -776,12 +826,12 @@ impl Replicated {
                 // The row records the outcome that the machine is about to return.
                 let last = machine.last_seq().0;
                 let (ops, txn) = match judged {
-                    Judged::Apply => (batch.len() as u64, None),
+                    Judged::Apply | Judged::Tombstones(_) => (batch.len() as u64, None),
                     Judged::Txn { verdict: Ok(Decision { plan, .. }), .. } => {
                         (u64::from(plan.has_changes()), Some(Ok(&plan.summary)))
                     }
                     Judged::Txn { verdict: Err(refusal), .. } => (0, Some(Err(*refusal))),
-                    Judged::Failed(_) | Judged::Leases(..) | Judged::Misplaced(_) => (0, None),
+                    _ => (0, None),
                 };
                 let outcome = SessionOutcome {
                     index,
@@ -803,7 +853,10 @@ impl Replicated {
                     .and_then(Result::err)
                     .map_or(Outcome::Written(outcome), Outcome::TxnRefused);
             }
-            Verdict::Duplicate(outcome) => Outcome::Duplicate(outcome),
+            Verdict::Duplicate => match judged {
+                Judged::Duplicate(stored) => Outcome::Duplicate(stored.outcome),
+                _ => unreachable!("a retry is judged by its row"),
+            },
             Verdict::Refused(_) if beachdb_base::planted!(EvictedApplied) => {
                 let Applied { first_seq, last_seq } = machine.apply(index, term, Some(batch), &[]);
                 return Outcome::Written(SessionOutcome {
@@ -901,14 +954,16 @@ pub(crate) fn first_members_row(members: &Membership) -> InternalOp {
 /// could not apply, or would apply differently.
 fn decode_features(key: &[u8], value: &[u8]) -> Result<u64, RowError> {
     let bits = decode_number(key, value)?;
-    match bits & !LOG_FEATURES {
-        0 => Ok(bits),
-        newer => {
-            let problem =
-                format!("features {newer:016x} are in use, but this version does not know them");
-            Err(RowError::new(key, problem))
-        }
+    if bits & !LOG_FEATURES != 0 {
+        return Err(unknown_features(key, bits));
     }
+    Ok(bits)
+}
+
+fn unknown_features(key: &[u8], bits: u64) -> RowError {
+    let newer = bits & !LOG_FEATURES;
+    let problem = format!("features {newer:016x} are in use, but this version does not know them");
+    RowError::new(key, problem)
 }
 
 fn decode_number(key: &[u8], value: &[u8]) -> Result<u64, RowError> {

@@ -76,6 +76,10 @@ impl Replicated {
         if let KeysChange::Begin(_) = change {
             machine.skip_seqs(self.history_from);
         }
+        if let Ok((_, Some(lost))) = &changed {
+            machine.keep_only(self.regions.range());
+            machine.free(lost);
+        }
         match changed {
             Ok((Some(region), _)) => Outcome::Reserved { index, region },
             Ok((None, _)) => Outcome::Changed { index, seq: machine.last_seq() },

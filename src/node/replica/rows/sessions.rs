@@ -20,7 +20,8 @@
 //! Gaps in the sequence are pipelined writes that have not arrived yet.
 //!
 //! Each session and each outcome is stored as one *row*: an internal key in the same engine as the
-//! data. `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*.
+//! data. `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*. The memory has
+//! only a bit for each outcome ([`Kept`]), so the apply step reads the row for a retry.
 //!
 //! Invariants:
 //! - The state in memory is a function of the rows, and the rows change in the same apply as the
@@ -50,8 +51,12 @@ use beachdb_base::txn::{TxnRefusal, TxnSummary};
 use beachdb_base::{InternalOp, LogIndex, RegionId, SequenceNumber};
 use byteorder::BigEndian;
 use byteorder::ByteOrder;
+use bytes::Bytes;
+use kept::Kept;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+mod kept;
 
 /// The byte after [`RESERVED_KEY_PREFIX`] in the keys of sessions and outcomes.
 pub(crate) const SESSION_ROWS: u8 = b's';
@@ -73,6 +78,8 @@ const MAX_SUMMARY_BYTES: usize = 256;
 const SESSION_KEY_BYTES: usize = RESERVED_KEY_PREFIX.len() + 9;
 const OUTCOME_KEY_BYTES: usize = SESSION_KEY_BYTES + 8;
 const OUTCOME_BYTES: usize = 32;
+/// The key of the [condensed](condense) outcomes is that of their session, and one more byte.
+const CONDENSED_KEY_BYTES: usize = SESSION_KEY_BYTES + 1;
 /// The bits of an id that are a log index.
 const INDEX_BITS: u32 = 48;
 const INDEX_MASK: u64 = (1 << INDEX_BITS) - 1;
@@ -96,8 +103,8 @@ pub struct SessionOutcome {
 pub(crate) enum Verdict {
     /// Apply it and call [`Sessions::written`].
     Apply,
-    /// It was applied before.
-    Duplicate(SessionOutcome),
+    /// It was applied before. [`SessionWrite::outcome_key`] has its outcome.
+    Duplicate,
     /// It is not applied.
     Refused(SessionRefusal),
 }
@@ -134,6 +141,11 @@ impl SessionWrite {
             acked_below: batch.acked_below(),
         })
     }
+
+    /// The key of the row with the outcome of this write.
+    pub fn outcome_key(self) -> Vec<u8> {
+        [RESERVED_KEY_PREFIX, &outcome_row(self.client_id, self.sequence)].concat()
+    }
 }
 
 /// Why rows under the reserved prefix cannot be decoded. They are from a newer version, or have
@@ -166,12 +178,21 @@ pub struct SessionStats {
 
 /// The outcome of one write, kept until the client acknowledges the reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct StoredOutcome {
-    outcome: SessionOutcome,
+pub(crate) struct StoredOutcome {
+    pub outcome: SessionOutcome,
     /// The *acked below* in the write's own header.
     acked_below: u64,
     /// The result, if the write was a transaction.
-    txn: Option<KeptTxn>,
+    pub txn: Option<KeptTxn>,
+}
+
+impl StoredOutcome {
+    /// Decodes the row of the write with this sequence.
+    pub fn decode(key: &[u8], sequence: u64, value: &[u8]) -> Result<Self, RowError> {
+        let (txn, value) = decode_txn(key, value)?;
+        let (outcome, acked_below) = decode_outcome(key, sequence, value)?;
+        Ok(Self { outcome, acked_below, txn })
+    }
 }
 
 /// What is known of the result of a transaction.
@@ -179,7 +200,7 @@ struct StoredOutcome {
 pub(crate) enum KeptTxn {
     /// It was applied now.
     Summary(Arc<TxnSummary>),
-    /// What its session keeps for a retry: the encoded summary, which needs less memory.
+    /// What its session keeps for a retry: the encoded summary.
     Encoded(Box<[u8]>),
     /// It was too large to be kept. The transaction has nevertheless been applied.
     TooLarge,
@@ -193,11 +214,13 @@ struct Session {
     /// The user who began it.
     owner: Option<Box<str>>,
     registered: LogIndex,
-    last_used: LogIndex,
-    /// The client no longer needs the outcomes of the writes below this sequence.
-    acked_below: u64,
-    /// The outcomes that a retry may still need, by sequence.
-    outcomes: BTreeMap<u64, StoredOutcome>,
+    kept: Kept,
+}
+
+impl Session {
+    fn last_used(&self) -> LogIndex {
+        self.registered.max(self.kept.last_index())
+    }
 }
 
 /// The open sessions, with the outcomes that they keep for retries.
@@ -276,13 +299,24 @@ impl Sessions {
 
     /// Drops all outcomes. Only a planted bug calls this.
     pub fn forget_outcomes(&mut self) {
-        self.by_id.values_mut().for_each(|session| session.outcomes.clear());
+        for Session { kept, .. } in self.by_id.values_mut() {
+            kept.sequences().for_each(|sequence| kept.remove(sequence, &mut drop));
+        }
         self.outcomes = 0;
     }
 
     /// Loads a stored row. Rows must arrive in key order, so that a session precedes its outcomes.
     /// Call [`Sessions::check_uses`] after the last row.
     pub fn take_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
+        if key.len() == CONDENSED_KEY_BYTES
+            && let Some(RowKey { id, .. }) = RowKey::decode(&key[..SESSION_KEY_BYTES])?
+            && let Some(condensed) = Kept::decode(value)
+            && self.by_id.contains_key(&id)
+        {
+            self.change_kept(id, |kept| *kept = condensed);
+            return Ok(());
+        }
+
         match RowKey::decode(key)? {
             Some(RowKey { id, sequence: None }) => {
                 let Some((registered, owner)) = decode_session(id, value) else {
@@ -291,8 +325,8 @@ impl Sessions {
                 self.insert(id, registered, owner);
             }
             Some(RowKey { id, sequence: Some(sequence) }) => {
-                let (txn, value) = decode_txn(key, value)?;
-                let (outcome, acked_below) = decode_outcome(key, sequence, value)?;
+                let StoredOutcome { outcome, acked_below, .. } =
+                    StoredOutcome::decode(key, sequence, value)?;
 
                 let Some(session) = self.by_id.get(&id) else {
                     return Err(RowError::new(key, "the outcome of a session without a row"));
@@ -301,7 +335,7 @@ impl Sessions {
                     let problem = format!("written at {}, before the session", outcome.index);
                     return Err(RowError::new(key, problem));
                 }
-                self.store_outcome(id, sequence, StoredOutcome { outcome, acked_below, txn });
+                self.change_kept(id, |kept| kept.add((sequence, acked_below), outcome.index, drop));
             }
             None => {}
         }
@@ -322,7 +356,7 @@ impl Sessions {
                 SessionRefusal::Unknown
             });
         };
-        let acked_below = session.acked_below;
+        let acked_below = session.kept.acked_below();
         if beachdb_base::planted!(RefusesARegisteredSession) && sequence % 40 == 39 {
             return Verdict::Refused(SessionRefusal::Unknown);
         }
@@ -333,12 +367,10 @@ impl Sessions {
         }
 
         // A stored outcome shows that the write was already applied.
-        match session.outcomes.get(&sequence) {
-            Some(kept) if !beachdb_base::planted!(DuplicateApplied) => {
-                Verdict::Duplicate(kept.outcome)
-            }
-            Some(_) | None => Verdict::Apply,
+        if session.kept.contains(sequence) && !beachdb_base::planted!(DuplicateApplied) {
+            return Verdict::Duplicate;
         }
+        Verdict::Apply
     }
 
     /// Keeps the outcome of a write that is applied now, and drops those that its client no longer
@@ -354,22 +386,19 @@ impl Sessions {
 
         // The row is written together with the data, so a crash cannot keep only one of them.
         let mut value = encode_outcome(sequence, outcome, acked_below);
-        let txn = txn.map(|result| encode_txn(result, &mut value));
+        if let Some(result) = txn {
+            encode_txn(result, &mut value);
+        }
         rows.push(InternalOp::put(&outcome_row(id, sequence), value));
-        self.store_outcome(id, sequence, StoredOutcome { outcome, acked_below, txn });
 
         // The client never retries a write that it has acknowledged, so those outcomes are dropped.
-        let session = self.by_id.get_mut(&id).expect("judged before");
-        let first_needed = session.acked_below + u64::from(beachdb_base::planted!(TrimsOneTooMany));
-        let needed = session.outcomes.split_off(&first_needed);
-        let acked = std::mem::replace(&mut session.outcomes, needed);
-        self.outcomes -= acked.len();
-        rows.extend(acked.into_keys().map(|s| InternalOp::delete(&outcome_row(id, s))));
-    }
-
-    /// The stored result of an applied write, or `None` if the write was not a transaction.
-    pub fn txn(&self, write: SessionWrite) -> Option<&KeptTxn> {
-        self.by_id.get(&write.client_id)?.outcomes.get(&write.sequence)?.txn.as_ref()
+        let mut delete_row = |acked| rows.push(InternalOp::delete(&outcome_row(id, acked)));
+        self.change_kept(id, |kept| {
+            kept.add((sequence, acked_below), outcome.index, &mut delete_row);
+            if beachdb_base::planted!(TrimsOneTooMany) {
+                kept.remove(kept.acked_below(), &mut delete_row);
+            }
+        });
     }
 
     /// Begins the session whose REGISTER is at `index`, for `owner` if there was a login, and
@@ -414,11 +443,11 @@ impl Sessions {
     /// Forgets a session, and deletes the rows of its outcomes.
     fn evict(&mut self, id: u64, rows: &mut Vec<InternalOp>) {
         let session = self.by_id.remove(&id).expect("the caller has found it");
-        self.by_use.remove(&session.last_used);
+        self.by_use.remove(&session.last_used());
         self.counts.remove(session.owner.as_deref());
-        self.outcomes -= session.outcomes.len();
+        self.outcomes -= session.kept.len();
 
-        let outcomes = session.outcomes.into_keys();
+        let outcomes = session.kept.sequences();
         rows.extend(outcomes.map(|s| InternalOp::delete(&outcome_row(id, s))));
     }
 
@@ -464,13 +493,13 @@ impl Sessions {
     /// Refuses the rows if two sessions name the same entry as their last use. An entry belongs to
     /// one session.
     pub fn check_uses(&mut self) -> Result<(), RowError> {
-        self.by_use = self.by_id.iter().map(|(id, session)| (session.last_used, *id)).collect();
+        self.by_use = self.by_id.iter().map(|(id, session)| (session.last_used(), *id)).collect();
 
         // If two sessions have the same index, one has overwritten the other in `by_use`.
         for (id, session) in &self.by_id {
-            if self.by_use.get(&session.last_used) != Some(id) {
+            if self.by_use.get(&session.last_used()) != Some(id) {
                 let problem =
-                    format!("entry {} is the last use of two sessions", session.last_used);
+                    format!("entry {} is the last use of two sessions", session.last_used());
                 return Err(RowError::new(&session_row(*id), problem));
             }
         }
@@ -478,30 +507,38 @@ impl Sessions {
     }
 
     fn insert(&mut self, id: u64, registered: LogIndex, owner: Option<Box<str>>) {
-        let last_used = registered;
         self.counts.add(owner.as_deref());
-        let session =
-            Session { owner, registered, last_used, acked_below: 0, outcomes: BTreeMap::new() };
-        self.by_id.insert(id, session);
-        self.by_use.insert(last_used, id);
+        self.by_id.insert(id, Session { owner, registered, kept: Kept::default() });
+        self.by_use.insert(registered, id);
     }
 
-    /// Adds an outcome to a session in memory, and counts its write as a use of the session.
-    fn store_outcome(&mut self, id: u64, sequence: u64, kept: StoredOutcome) {
+    /// Changes the outcomes of a session. A new outcome counts as a use of the session.
+    fn change_kept(&mut self, id: u64, change: impl FnOnce(&mut Kept)) {
         let session = self.by_id.get_mut(&id).expect("the caller has looked");
+        self.by_use.remove(&session.last_used());
+        self.outcomes -= session.kept.len();
 
-        // Rows are loaded in the order of their sequences, which may differ from the log order.
-        let last_used = session.last_used.max(kept.outcome.index);
-        if last_used != session.last_used {
-            self.by_use.remove(&session.last_used);
-            self.by_use.insert(last_used, id);
-            session.last_used = last_used;
-        }
-
-        session.acked_below = session.acked_below.max(kept.acked_below);
-        session.outcomes.insert(sequence, kept);
-        self.outcomes += 1;
+        change(&mut session.kept);
+        self.by_use.insert(session.last_used(), id);
+        self.outcomes += session.kept.len();
     }
+}
+
+/// Adds the next row of a snapshot to `rows`. The outcomes of a session become one row, which only
+/// [`Sessions::take_row`] reads. An invalid row stays as it is, and is refused there.
+pub(crate) fn condense(rows: &mut Vec<(Vec<u8>, Bytes)>, (key, value): (Vec<u8>, Bytes)) {
+    let Ok(Some(RowKey { sequence: Some(sequence), .. })) = RowKey::decode(&key) else {
+        return rows.push((key, value));
+    };
+    let Ok(stored) = StoredOutcome::decode(&key, sequence, &value) else {
+        return rows.push((key, value));
+    };
+
+    let name = [&key[..SESSION_KEY_BYTES], &[0]].concat();
+    let earlier = rows.pop_if(|(last, _)| *last == name);
+    let mut kept = earlier.and_then(|(_, value)| Kept::decode(&value)).unwrap_or_default();
+    kept.add((sequence, stored.acked_below), stored.outcome.index, drop);
+    rows.push((name, kept.encode().into()));
 }
 
 /// The entry that registered the session `id`, and its owner.
@@ -584,28 +621,24 @@ fn encode_outcome(sequence: u64, outcome: SessionOutcome, acked_below: u64) -> V
 }
 
 /// Appends the result of a transaction to the encoded outcome in `value`, and sets the row's kind.
-/// Returns the form that is kept in memory.
-fn encode_txn(result: Result<&TxnSummary, TxnRefusal>, value: &mut Vec<u8>) -> KeptTxn {
+fn encode_txn(result: Result<&TxnSummary, TxnRefusal>, value: &mut Vec<u8>) {
     debug_assert_eq!(value.len(), OUTCOME_BYTES);
 
     let summary = match result {
         Ok(summary) => summary,
         Err(refusal) => {
             value[1] = KIND_TXN_REFUSED;
-            refusal.encode(value);
-            return KeptTxn::Refused(refusal);
+            return refusal.encode(value);
         }
     };
 
     value[1] = KIND_TXN;
     summary.encode(value);
-    if value.len() <= OUTCOME_BYTES + MAX_SUMMARY_BYTES {
-        return KeptTxn::Encoded(value[OUTCOME_BYTES..].into());
-    }
 
     // Even without its summary, the row prevents a retry from being applied.
-    value.truncate(OUTCOME_BYTES);
-    KeptTxn::TooLarge
+    if value.len() > OUTCOME_BYTES + MAX_SUMMARY_BYTES {
+        value.truncate(OUTCOME_BYTES);
+    }
 }
 
 /// Splits a row's value into the result of its transaction, if any, and the bytes that all outcomes
@@ -697,12 +730,13 @@ mod tests {
             let index = LogIndex(1 + sequence);
             let outcome = SessionOutcome { index, first_seq: seq, last_seq: seq, failed: None };
             sessions.written(write, outcome, Some(Ok(&summary)), &mut rows);
-            match sessions.txn(write) {
+            let row = rows.last().unwrap();
+            match StoredOutcome::decode(row.key(), sequence, row.value().unwrap()).unwrap().txn {
                 Some(KeptTxn::Encoded(bytes)) if sequence == 1 => {
                     assert_eq!(bytes.len(), MAX_SUMMARY_BYTES);
-                    assert_eq!(TxnSummary::decode(bytes), Some(summary));
+                    assert_eq!(TxnSummary::decode(&bytes), Some(summary));
                 }
-                kept => assert_eq!((sequence, kept), (2, Some(&KeptTxn::TooLarge))),
+                kept => assert_eq!((sequence, kept), (2, Some(KeptTxn::TooLarge))),
             }
         }
     }

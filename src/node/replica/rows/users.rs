@@ -336,6 +336,12 @@ impl Users {
         self.by_name.get(name)
     }
 
+    /// Whether a user of this name exists, and may write the key.
+    pub fn may_write(&self, name: &str, key: &[u8]) -> bool {
+        let Some(Known { user, .. }) = self.get(name) else { return false };
+        user.admin || self.roles.may(user, Rights { read: false, write: true }, key)
+    }
+
     /// The user with this id; `None` after a deletion or a new password.
     pub fn of_id(&self, id: u64) -> Option<&Known> {
         if id == SERVER_USER { Some(&SERVER) } else { self.get(self.names.get(&LogIndex(id))?) }
@@ -421,6 +427,7 @@ impl Users {
             name: user.name.clone(),
             admin: user.admin,
             token: user.token.is_some(),
+            works_in_etcd: user.can_log_in_to_etcd(),
             certificate: user.certificate.clone(),
             grants: user.grants.iter().map(grant).collect(),
             roles: roles.of_user(&user.name).map(|(name, _)| name.clone()).collect(),

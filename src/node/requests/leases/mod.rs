@@ -8,19 +8,20 @@
 //!
 //! A lease belongs to the user who was granted it. Only this user and admins may attach keys to it,
 //! renew it, revoke it, and see it. So another user cannot delete its keys through it, or keep them
-//! alive. A lease that was granted without a login is open to all. In etcd's API, a user who may
-//! read one of its keys also sees its TTL.
+//! alive. In etcd's API, a user who may read one of its keys also sees its TTL. For a lease without
+//! an owner, the apply step [checks the keys](crate::replica::apply::lease_rights).
 
 use crate::NodeConfig;
 use crate::replica::rows::leases::{Lease, LeaseRefusal};
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access::Caller;
 use crate::requests::context::Context;
-use crate::types::{FEATURE_LEASE_IDS, FEATURE_LEASES, FEATURE_REVISIONS};
+use crate::types::{FEATURE_LEASE_IDS, FEATURE_LEASES, FEATURE_REVISIONS, RULE_FEATURES};
 use beachdb_base::LeaseId;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{self, ID_BASES, LeaseChange};
+use beachdb_base::txn::Txn;
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo};
 
@@ -97,6 +98,15 @@ pub(crate) fn check_owners(
         let refusal = LeaseRefusal::NotOwner(*id);
         Err(Refusal::new(refusal.code(), Effect::refused(arrival.opcode), refusal.to_string()))
     })
+}
+
+/// The user whom the entry of a transaction names, because one of its leases may have no owner.
+pub(crate) fn user_to_check<'a>(cx: &'a Context, arrival: &Arrival, txn: &Txn) -> Option<&'a str> {
+    let user = cx.lease_user(arrival.caller())?;
+    let leases = cx.replica.rows().leases();
+    let may_lack_owner = |id: &LeaseId| leases.get(*id).is_none_or(|lease| lease.owner.is_none());
+    let is_needed = txn.uses_leases() && txn.leases().iter().any(may_lack_owner);
+    (is_needed && cx.replica.lacks(RULE_FEATURES).is_none()).then_some(user)
 }
 
 /// One and a half election timeouts, rounded up to seconds, as in etcd. A shorter lease could

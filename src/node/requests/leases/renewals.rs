@@ -172,9 +172,12 @@ impl Rounds {
     ) -> Result<(), Refusal> {
         check_owners(cx, arrival, &ids)?;
         if cx.replica.leads()
+            && !cx.replica.has_room_for_renewals()
             && let Some(reason) = cx.replica.read_only_reason()
         {
-            // Renewals would use up the space that is reserved for deletes.
+            // The rest of the space is reserved for deletes. The leases still do not end.
+            let renewals = Renewals { rounds: Vec::new(), ids };
+            cx.replica.take_renewals(cx.now, &renewals, Urgency::MayWait);
             return Err(cx.refuse_no_space(Effect::None, reason));
         }
         cx.check_feature("leases", FEATURE_LEASES).map_err(|mut refused| {
@@ -265,7 +268,7 @@ impl Rounds {
         if !cx.replica.leads() {
             return self.send_round(cx);
         }
-        cx.replica.take_renewals(&self.renewals(cx), urgency);
+        cx.replica.take_renewals(cx.now, &self.renewals(cx), urgency);
         if beachdb_base::planted!(RenewalAckedEarly) {
             self.answer(cx, self.in_flight.len());
         }

@@ -24,6 +24,10 @@ pub(crate) fn admit(
     let TxnCommand { txn, is_large, history, batch, is_paged, .. } = command;
     let max_ops = cx.replica.config().max_txn_ops;
     match batch {
+        Some(batch) if batch.lease_user().is_some() => {
+            let found = batch.as_bytes()[1].into();
+            return Err(invalid(BatchError::Header { field: "flags", found, expected: 0 }));
+        }
         Some(batch) if !batch.is_txn() => return Err(invalid(BatchError::Empty)),
         Some(_) => txn.check(is_large, max_ops).map_err(invalid)?,
         None => debug_assert_eq!(txn.check(is_large, MAX_BATCH_OPS), Ok(())),
@@ -51,15 +55,21 @@ pub(crate) fn admit(
     }
 
     // The log entry has no reads. If the client's batch has none either, it is the entry.
+    let lease_user = leases::user_to_check(cx, arrival, &txn.outline);
     let mut encoded;
     let (entry, txn) = match batch {
-        Some(batch) if read_ops == 0 && !is_demoted => (batch, DecodedTxn::within(&batch, txn)),
+        Some(batch) if read_ops == 0 && !is_demoted && lease_user.is_none() => {
+            (batch, DecodedTxn::within(&batch, txn))
+        }
         _ => {
             let mut places = Vec::new();
             encoded = WriteBatch::txn_entry_with_places(&txn, is_large && !is_demoted, &mut places)
                 .map_err(invalid)?;
             if let Some(batch) = batch.filter(|batch| batch.client_id() != 0) {
                 encoded.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
+            }
+            if let Some(user) = lease_user {
+                encoded.set_lease_user(user).map_err(invalid)?;
             }
             let decoded = DecodedTxn::new(txn.outline, is_large, history, places, is_paged);
             (BatchRef::of_valid(encoded.as_bytes()), decoded)

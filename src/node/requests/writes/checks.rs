@@ -12,7 +12,8 @@ use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::rooms::Shortage;
 use crate::types::{
-    FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER, FEATURE_UNICODE_NAMES,
+    FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER,
+    FEATURE_UNICODE_NAMES, RULE_FEATURES,
 };
 use crate::{
     FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
@@ -61,6 +62,9 @@ pub(super) fn check(
         cx.check_feature("transactions", FEATURE_HISTORY)?;
         if batch.is_large_txn() {
             cx.check_feature("large transactions", FEATURE_LARGE_TXNS)?;
+        }
+        if batch.lease_user().is_some() {
+            cx.check_feature("checks of leases without an owner", RULE_FEATURES)?;
         }
         return if txn.uses_leases() { cx.check_feature("leases", FEATURE_LEASES) } else { Ok(()) };
     }

@@ -30,6 +30,10 @@ impl Held {
         self.bytes
     }
 
+    pub fn batches(&self) -> impl Iterator<Item = &[u8]> {
+        self.writes.values().map(|write| &write.batch[..])
+    }
+
     pub fn push(&mut self, write: Pending) {
         let end = self.ends.entry(write.ticket.origin.conn).or_default();
         let start = self.time.max(*end);

@@ -37,7 +37,7 @@ use turn::Turn;
 use window::Window;
 
 use crate::requests::admission::fair_queue::UserId;
-use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
+use beachdb_base::batch::{BatchError, BatchRef, WriteBatch, with_tombstones};
 use beachdb_base::limits::MAX_USERS;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, Term};
@@ -168,6 +168,11 @@ impl Writes {
 
     pub const fn written(&self) -> &BTreeMap<UserId, u64> {
         &self.written
+    }
+
+    /// The batches that wait to be proposed.
+    pub fn waiting_batches(&self) -> impl Iterator<Item = &[u8]> {
+        self.turn.batches().chain(self.held.batches()).chain(self.forwarding.waiting_batches())
     }
 
     /// The bytes of the writes that wait to be proposed.
@@ -381,7 +386,8 @@ impl Writes {
     fn take_proposed(&mut self, entries: &[Entry]) -> Vec<(LogIndex, Pending)> {
         let batch_at = |index: LogIndex| {
             let place = index.0.checked_sub(entries.first()?.index.0)?;
-            entries.get(place as usize).map(|entry| entry.payload.clone())
+            // The next leader decides on the mark itself.
+            entries.get(place as usize).map(|entry| with_tombstones(&entry.payload, false))
         };
         let mut taken = Vec::new();
         for (index, ticket) in std::mem::take(&mut self.proposed) {

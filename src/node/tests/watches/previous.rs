@@ -31,7 +31,7 @@ fn one_job_serves_all_keys_and_watches() {
     world.driver.settle();
     for watch in watches {
         let (found, through) = changes(world.reply(watch));
-        let before = [format!("{} put b=1 v1", last - 2), format!("{} put a=2 v1", last - 1)];
+        let before = [plain_put(last - 2, "b=1"), plain_put(last - 1, "a=2")];
         assert_eq!((&found[..2], found.len(), through), (&before[..], 6, last + 4));
     }
 }
@@ -53,14 +53,15 @@ fn reply_ends_before_values_that_do_not_fit() {
 
 #[test]
 fn reply_ends_before_a_range_delete() {
-    let (mut world, last) = with_values(&[]);
+    let keys: Vec<String> = (0..1_000).map(|n| format!("a{n}")).collect();
+    let (mut world, last) = with_values(&Vec::from_iter(keys.iter().map(|key| (&**key, ""))));
     world.store("a", "1");
     let mut batch = WriteBatch::new();
     batch.delete_range(b"a", b"b").unwrap();
     let delete = world.send(write_request(&batch), 10_000);
     world.answer(delete);
     let asked = watch(&mut world, 2, last + 1, 10_000);
-    assert_eq!(changes(world.reply(asked)), (vec![format!("{} put a=1 v1", last + 1)], last + 1));
+    assert_eq!(changes(world.reply(asked)), (vec![plain_put(last + 1, "a=1")], last + 1));
     let asked = watch(&mut world, 2, last + 2, 10_000);
     assert_eq!(error(world.reply(asked)).code, ErrorCode::ReplyTooLarge);
 }

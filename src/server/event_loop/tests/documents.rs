@@ -12,7 +12,7 @@ use beachdb_base::access::{
     AccessChange, AccessEntry, Rights, RoleChange, RoleStep, RosterChange, RosterStep, Secret, User,
 };
 use beachdb_base::region::KeyRange;
-use beachdb_node::internal::{Output, ReplicasStatus, RivalStatus};
+use beachdb_node::internal::{CutReason, CutStatus, Output, ReplicasStatus, RivalStatus};
 use beachdb_proto::AdminRequest;
 use beachdb_proto::internal::{Command, Description, Operation, Reply, Subject};
 
@@ -215,6 +215,7 @@ fn status_fields_are_written() {
         checkpoint: Some(checkpoint),
         verify: Some(node::VerifyStatus { done: true, rate: Some(1), ms: 1, report }),
         read_fault: why(),
+        history_cut: Some(CutStatus { reason: CutReason::DiskSpace, before_seq: 1, ago_ms: 1 }),
         ..healthy.clone()
     };
     let healthy = single_node().node.with_state(healthy);
@@ -288,6 +289,7 @@ fn users_fields_are_written() {
         certificate: Some("app".to_owned()),
         grants: vec![node::GrantStatus { prefix: "a".to_owned(), read: true, write: false }],
         roles: vec!["reader".to_owned()],
+        works_in_etcd: false,
     };
     let permission =
         node::PermissionStatus { start: "a".into(), end: "b".into(), read: true, write: false };

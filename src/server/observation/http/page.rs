@@ -118,6 +118,12 @@ fn route(request: &Request<'_>, pages: &dyn Pages) -> Page {
         }
         ("OPTIONS", _) if probe.is_some() => Page::text(200, ""),
         ("GET" | "HEAD", _) if let Some(probe) = probe => probe_page(probe, pages),
+        ("GET" | "HEAD", "/status" | "/metrics")
+            if request.is_browser
+                && let Some(refusal) = refuse_foreign_host(request, pages) =>
+        {
+            refusal
+        }
         ("GET" | "HEAD" | "OPTIONS", _) => {
             browser_page(request, path, pages).unwrap_or_else(|| page(path, pages))
         }
@@ -136,8 +142,16 @@ fn probe_page(probe: Probe, pages: &dyn Pages) -> Page {
     Page { status: if passes { 200 } else { 503 }, ..Page::of_type(probe.content_type(), body) }
 }
 
-/// The page, its files, and its events. Another site could read them under its own name, if it let
-/// this name resolve to the node's address.
+/// Another site could read a page under its own name, if it let this name resolve to the node's
+/// address.
+fn refuse_foreign_host(request: &Request<'_>, pages: &dyn Pages) -> Option<Page> {
+    let name = beachdb_etcd::host_name(request.host)?;
+    let why = "open this page under an IP address, localhost, or a name in --advertise or \
+        --allow-hosts\n";
+    (!pages.is_own_name(name)).then(|| Page::text(421, why))
+}
+
+/// The page, its files, and its events.
 fn browser_page(request: &Request<'_>, path: &str, pages: &dyn Pages) -> Option<Page> {
     let (content_type, body) = match path {
         "/" if request.accepts_html => (files::HTML, files::INDEX),
@@ -145,10 +159,8 @@ fn browser_page(request: &Request<'_>, path: &str, pages: &dyn Pages) -> Option<
         "/events" => (EVENTS, "retry: 1000\n\n"),
         _ => files::file(path)?,
     };
-    if beachdb_etcd::host_name(request.host).is_some_and(|name| !pages.is_own_name(name)) {
-        let why = "open this page under an IP address, localhost, or a name in --advertise or \
-            --allow-hosts\n";
-        return Some(Page::text(421, why));
+    if let Some(refusal) = refuse_foreign_host(request, pages) {
+        return Some(refusal);
     }
     Some(Page { is_for_browser: true, ..Page::of_type(content_type, body.into()) })
 }

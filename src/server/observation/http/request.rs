@@ -35,6 +35,8 @@ pub struct Request<'a> {
     pub host: &'a str,
     /// Whether the `Accept` header names HTML, as that of a browser does.
     pub accepts_html: bool,
+    /// Whether a web page may have caused it.
+    pub is_browser: bool,
 }
 
 /// What the client wants to do with the connection after the answer.
@@ -104,7 +106,8 @@ fn parse_with<'a>(
     };
     let host = head.values("host").find_map(|host| str::from_utf8(host).ok()).unwrap_or_default();
     let accepts_html = has_member(head, "accept", "text/html");
-    Ok(Some(Request { method, target, len, persists, host, accepts_html }))
+    let is_browser = beachdb_etcd::is_browser(|name| head.values(name).next());
+    Ok(Some(Request { method, target, len, persists, host, accepts_html, is_browser }))
 }
 
 /// The length of the body that begins `input`, or `None` while it is incomplete.

@@ -67,6 +67,7 @@ fn raft(out: &mut Scrape, figures: &Figures<'_>) {
     out.set(Metric::Elections, figures.tally.elections);
     out.set(Metric::LeaderChanges, figures.tally.leader_changes);
     out.set(Metric::Proposals, figures.tally.proposals);
+    out.set(Metric::HistoryCuts, figures.history_cuts);
     out.set(Metric::StoodStill, figures.tally.stood_still);
 }
 

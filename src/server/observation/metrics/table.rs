@@ -220,6 +220,7 @@ table! {
         TurnTime = Histogram "beachd_loop_turn_seconds" [] "Duration of one turn. Requests that arrive during a turn wait until it ends.";
         WakeLag = Histogram "beachd_loop_wake_lag_seconds" [] "Delay between a timer's expiry and the wake-up of the loop: high if the machine is \
             busy or was paused.";
+        HistoryCuts = Counter "beachd_history_cuts" [] "Times that this node has cut the history early, for lack of disk space or because of many large range deletes.";
         StoodStill = Counter "beachd_loop_stood_still" [] "Turns and wake-ups that were half a second late or more: the process or the \
             machine was paused, or is swapping.";
     }

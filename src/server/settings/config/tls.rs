@@ -61,7 +61,10 @@ fn peer_port(s: &Values, options: &mut TlsOptions) -> Result<Option<PeerPort>, C
 
     let name = s.get(&PEER_TLS_NAME);
     match (identity(s, &PEER_TLS_CERT, &PEER_TLS_KEY)?, s.find(&PEER_TLS_CA)) {
-        (Some(identity), Some(ca)) => Ok(Some(PeerPort { identity, ca, name })),
+        (Some(identity), Some(ca)) => {
+            options.checks_callers = s.get(&PEER_TLS_CHECK_CALLERS);
+            Ok(Some(PeerPort { identity, ca, name }))
+        }
         (Some(identity), None) => {
             let what = "--peer-tls-ca, because nodes verify each other's certificates";
             Err(lacks(&PEER_TLS_CERT, &identity.cert, what))

@@ -38,13 +38,9 @@ pub const BY_REASON: &[(&str, &str)] = &[
         socket-reuse-address socket-reuse-port",
     ),
     ("Pages of other origins get no access", "cors"),
-    ("New passwords are not hashed with bcrypt", "bcrypt-cost"),
+    ("New passwords are hashed with etcd's default cost of 10", "bcrypt-cost"),
     ("A self-signed certificate is valid for 20 years", "self-signed-cert-validity"),
     ("The JSON gateway does not dial the client port", "client-cert-file client-key-file"),
-    (
-        "A member's source address is never compared with its certificate",
-        "peer-skip-client-san-verification experimental-peer-skip-client-san-verification",
-    ),
     (
         "BeachDB has its own log format and metrics",
         "debug log-format log-output log-package-levels log-rotation-config-json logger metrics

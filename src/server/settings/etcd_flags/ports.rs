@@ -117,6 +117,13 @@ fn peer_certificates(flags: &mut Flags, out: &mut Settings) {
 
     if flags.peek(files[0]).is_some() || !flags.is_on("peer-auto-tls") {
         required(flags, &files, out);
+
+        // One CA often signs the certificates of members and of applications.
+        let skips = ["", "experimental-"]
+            .map(|prefix| flags.is_on(&format!("{prefix}peer-skip-client-san-verification")));
+        if !skips.contains(&true) {
+            out.push(("peer-tls-check-callers", "true".into()));
+        }
     } else if verifies || flags.peek(files[2]).is_some() {
         let why = "members cannot verify self-signed certificates; give --peer-cert-file and \
                    --peer-key-file, or remove --peer-trusted-ca-file and --peer-client-cert-auth";

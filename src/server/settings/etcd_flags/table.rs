@@ -94,6 +94,8 @@ const RULES: &[(&str, Rule)] = &[
     ("client-cert-allowed-hostname", to("--tls-client-hosts")),
     ("peer-cert-allowed-cn", to("--peer-tls-common-names")),
     ("peer-cert-allowed-hostname", to("--peer-tls-hosts")),
+    ("peer-skip-client-san-verification", switch("--peer-tls-check-callers")),
+    ("experimental-peer-skip-client-san-verification", switch("--peer-tls-check-callers")),
     ("peer-crl-file", to("--peer-tls-crl")),
     ("peer-client-cert-file", to("--peer-tls-client-cert")),
     ("peer-client-key-file", to("--peer-tls-client-key")),

@@ -3,7 +3,7 @@ use beachdb_base::limits::DEFAULT_CHANGE_BUFFER_BYTES;
 
 fn add(buffer: &mut ChangeBuffer, first: u64, batch: &WriteBatch) {
     let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-    buffer.add_batch(SequenceNumber(first), &batch);
+    buffer.add_batch(SequenceNumber(first), &batch, &[]);
     buffer.advance(SequenceNumber(first + batch.len() as u64 - 1));
 }
 
@@ -35,7 +35,7 @@ fn filled() -> ChangeBuffer {
         lease: Default::default(),
     };
     let changes = [(b"a".to_vec(), put(b"2")), (b"c".to_vec(), put(b"3"))];
-    buffer.add_txn(SequenceNumber(9), changes.into(), Vec::new());
+    buffer.add_txn(SequenceNumber(9), changes, Vec::new());
     buffer.advance(SequenceNumber(10));
     buffer
 }
@@ -116,7 +116,7 @@ fn small_batches_share_a_part_until_a_number_is_skipped() {
     let mut batch = WriteBatch::new();
     batch.put(b"k", b"v").unwrap();
     for seq in [1, 2, 3, 5, 6] {
-        buffer.add_batch(SequenceNumber(seq), &BatchRef::parse(batch.as_bytes()).unwrap());
+        buffer.add_batch(SequenceNumber(seq), &BatchRef::parse(batch.as_bytes()).unwrap(), &[]);
     }
     buffer.add_txn(SequenceNumber(7), vec![(b"k".to_vec(), txn::Change::Delete)], Vec::new());
     buffer.advance(SequenceNumber(8));
@@ -134,7 +134,7 @@ fn change_buffer_keeps_no_memory_of_the_log() {
     let payload = turn.slice(..batch.as_bytes().len());
     let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
     buffer.reset(SequenceNumber(0));
-    buffer.add_batch(SequenceNumber(1), &BatchRef::parse(&payload).unwrap());
+    buffer.add_batch(SequenceNumber(1), &BatchRef::parse(&payload).unwrap(), &[]);
     drop(payload);
     assert!(turn.is_unique(), "the buffer holds the whole turn");
 }
@@ -198,7 +198,7 @@ fn versions_and_previous_changes_match_a_model() {
             0..3 => {
                 let mut batch = WriteBatch::new();
                 batch.put(&[key], b"plain").unwrap();
-                buffer.add_batch(seq, &BatchRef::parse(batch.as_bytes()).unwrap());
+                buffer.add_batch(seq, &BatchRef::parse(batch.as_bytes()).unwrap(), &[]);
                 model[at] = Some(KeyVersion::first(seq));
                 changes.clear();
             }

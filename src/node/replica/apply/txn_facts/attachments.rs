@@ -11,19 +11,25 @@
 //!   transaction that would exceed this removes the stale attachments first, so only keys that have
 //!   the lease count against a client. The search for them is [not
 //!   repeated](super::stale_attachments).
+//! - A search looks up the keys of one slice at a time. It holds little more than their bytes.
 
-use super::{Answer, Attempt, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
-use crate::replica::machine::{Lookup, SliceRange, VersionedSlice};
+use super::{Answer, Answers, Attempt, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
+use crate::replica::machine::{Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::replica::rows::leases::{AttachmentCount, Ending};
 use beachdb_base::LeaseId;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::lease::{link_name, links_of};
 #[cfg(doc)]
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS};
-use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
 use beachdb_base::txn::{Plan, State, TxnRefusal};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The most attachments in one slice, and the most bytes of their keys.
+const SLICE_KEYS: usize = 2_048;
+const SLICE_BYTES: usize = 1 << 20;
+/// The lookup of a key counts like this many keys of a scan.
+const KEY_WORK: usize = 8;
 
 /// An attachment that a transaction adds or removes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,37 +40,94 @@ pub(crate) struct AttachmentChange {
 }
 
 /// The attachments of a lease, as far as they have been read.
-#[derive(Clone, Debug)]
+#[derive(Debug, Default)]
 pub(super) struct AttachmentList {
-    /// The row at which to continue; `None`: the list is complete.
+    /// The row at which to continue; `None`: all rows were read.
     next: Option<Vec<u8>>,
+    /// The keys of the last slice, until their versions are looked up.
+    unchecked: Vec<Bytes>,
+    /// The keys that have the lease, and those that no longer have it.
     keys: Vec<Bytes>,
+    stale: Vec<Bytes>,
 }
 
 impl AttachmentList {
-    fn with(mut self, slice: VersionedSlice) -> Self {
-        self.next = slice.resume;
-        // A copy, because a slice of a block would keep the whole block in memory.
-        self.keys.extend(
-            slice.entries.iter().map(|attachment| Bytes::copy_from_slice(&attachment.value)),
-        );
-        self
+    fn of(slice: VersionedSlice) -> Self {
+        // One copy for all keys, because a slice of a block would keep the whole block in memory.
+        let keys = || slice.entries.iter().map(|attachment| &attachment.value[..]);
+        let mut all = Bytes::from(keys().collect::<Vec<_>>().concat());
+        let unchecked = keys().map(|key| all.split_to(key.len())).collect();
+        Self { next: slice.resume, unchecked, ..Self::default() }
+    }
+
+    /// Adds the result of the next step.
+    pub(super) fn extend(&mut self, step: Self) {
+        self.next = step.next;
+        self.unchecked = step.unchecked;
+        self.keys.extend(step.keys);
+        self.stale.extend(step.stale);
+    }
+
+    const fn is_complete(&self) -> bool {
+        self.next.is_none() && self.unchecked.is_empty()
+    }
+
+    /// Adds a key whose present version has the lease `found`.
+    fn classify(&mut self, id: LeaseId, key: Bytes, found: Option<LeaseId>) {
+        let is_moved = found.is_some() && beachdb_base::planted!(LeaseEndDeletesMovedKey);
+        if found == Some(id) || is_moved { self.keys.push(key) } else { self.stale.push(key) }
+    }
+
+    fn into_ending(self, id: LeaseId) -> Ending {
+        let Self { mut keys, stale, .. } = self;
+        keys.sort_unstable();
+        Ending { id, keys, stale }
     }
 }
 
 impl TxnFacts {
     /// The attachments and keys of these leases.
-    pub fn keys_of(&self, ids: &[LeaseId], before: &Before<'_>) -> Step<Vec<Ending>> {
-        let mut state = self.ask(before);
-        // All leases are asked, so that one job reads everything that is missing.
-        let endings: Vec<_> = ids.iter().map(|id| state.ending(*id)).collect();
-        match endings.into_iter().collect() {
-            Ok(endings) => Step::Decided(endings),
-            Err(Missing) => Step::Read(Box::new({
-                let reads = state.reads;
-                move || read_all(reads, usize::MAX)
-            })),
+    pub fn keys_of(&mut self, ids: &[LeaseId], before: &Before<'_>) -> Step<Vec<Ending>> {
+        if let Some(read) = self.search(ids, before) {
+            return Step::Read(read);
         }
+        let mut take = |id| self.attachments.remove(&id).expect("it is complete").into_ending(id);
+        Step::Decided(ids.iter().map(|id| take(*id)).collect())
+    }
+
+    /// Whether all keys of a lease pass a test.
+    pub fn all_keys_pass(
+        &mut self,
+        id: LeaseId,
+        before: &Before<'_>,
+        passes: impl Fn(&[u8]) -> bool,
+    ) -> Step<bool> {
+        let read = self.search(&[id], before);
+        let keys = self.attachments.get(&id).map_or(&[][..], |list| &list.keys);
+
+        // Usually, the first keys of another user's lease already fail.
+        let tested = if read.is_some() { SLICE_KEYS } else { usize::MAX };
+        let all_pass = keys.iter().take(tested).all(|key| passes(key));
+        match read {
+            Some(read) if all_pass => Step::Read(read),
+            _ => {
+                self.attachments.remove(&id);
+                Step::Decided(all_pass)
+            }
+        }
+    }
+
+    /// Continues the searches of these leases. Returns the job that they need, if any.
+    fn search(&mut self, ids: &[LeaseId], before: &Before<'_>) -> Option<super::ReadAnswers> {
+        // Many leases are asked, so that one job serves them all.
+        let mut state = self.ask(before);
+        let missing = ids.iter().filter(|id| state.search(**id).is_err()).count();
+        let Attempt { reads, advanced, .. } = state;
+        self.add(Answers(advanced));
+        if missing == 0 {
+            return None;
+        }
+        Some(Box::new(move || read_all(reads, usize::MAX)))
     }
 }
 
@@ -119,56 +182,97 @@ impl Attempt<'_> {
         if let Some(stale) = self.facts.stale_attachments.of(id) {
             return Ok(stale);
         }
-        let ending = self.ending(id)?;
+        self.search(id)?;
+
+        // The search has ended either in an earlier attempt, or with a step of this one.
+        let last_step = match self.advanced.last() {
+            Some(Answer::Attachments(of, step)) if *of == id => Some(step),
+            _ => None,
+        };
+        let mut ending = Ending { id, keys: Vec::new(), stale: Vec::new() };
+        for part in self.facts.attachments.get(&id).into_iter().chain(last_step) {
+            ending.keys.extend_from_slice(&part.keys);
+            ending.stale.extend_from_slice(&part.stale);
+        }
         Ok(self.searched.insert(ending).stale.clone())
     }
 
-    fn ending(&mut self, id: LeaseId) -> Result<Ending, Missing> {
-        let mut ending = Ending { id, keys: Vec::new(), stale: Vec::new() };
-        let mut all = Ok(());
-        for key in self.attachments(id)? {
-            match self.version(&key) {
-                Ok(Some(version))
-                    if version.lease == id || beachdb_base::planted!(LeaseEndDeletesMovedKey) =>
-                {
-                    ending.keys.push(key);
-                }
-                Ok(_) => ending.stale.push(key),
-                Err(missing) => all = Err(missing),
-            }
+    /// Takes the next step of the search of a lease. Fails unless the search is then complete.
+    fn search(&mut self, id: LeaseId) -> Result<(), Missing> {
+        let known = self.facts.attachments.get(&id);
+        if known.is_some_and(AttachmentList::is_complete) {
+            return Ok(());
         }
-        ending.keys.sort_unstable();
-        all.map(|()| ending)
+        if !self.may_read() {
+            return Err(Missing);
+        }
+
+        let slice = match known {
+            Some(AttachmentList { next, unchecked, .. }) if !unchecked.is_empty() => {
+                let (next, unchecked) = (next.clone(), unchecked.clone());
+                AttachmentList { next, unchecked, ..AttachmentList::default() }
+            }
+            _ => self.next_attachments(id, known.and_then(|known| known.next.as_deref()))?,
+        };
+        self.check_keys(id, slice)
     }
 
-    /// The keys that the attachments of a lease name.
-    fn attachments(&mut self, id: LeaseId) -> Result<Vec<Bytes>, Missing> {
-        let (start, end) = links_of(id);
-        let list = self.facts.attachments.get(&id).cloned();
-        let list = list.unwrap_or(AttachmentList { next: Some(start), keys: Vec::new() });
-        let Some(start) = &list.next else { return Ok(list.keys) };
+    /// The slice of a lease's attachments that begins at `next`, or at the first one.
+    fn next_attachments(
+        &mut self,
+        id: LeaseId,
+        next: Option<&[u8]>,
+    ) -> Result<AttachmentList, Missing> {
+        let (first, end) = links_of(id);
         let range = SliceRange {
-            start,
+            start: next.unwrap_or(&first),
             end: Some(&end),
-            limit: MAX_SCAN_ENTRIES,
-            max_bytes: MAX_SCAN_BYTES,
+            limit: SLICE_KEYS,
+            max_bytes: SLICE_BYTES,
             keys_only: false,
             reverse: false,
             at: self.at,
             cached: CACHED_KEYS,
         };
-        let read: super::ReadAnswer = match self.machine.scan_versioned(&range) {
-            Ok(Lookup::Ready(slice)) => match list.with(slice) {
-                AttachmentList { next: None, keys } => return Ok(keys),
-                // Other work has its turn before the next slice.
-                list => Box::new(move || Ok(Answer::Attachments(id, list))),
-            },
+        match self.machine.scan_versioned(&range) {
+            Ok(Lookup::Ready(slice)) => return Ok(AttachmentList::of(slice)),
             Ok(Lookup::Disk(read)) => {
-                Box::new(move || Ok(Answer::Attachments(id, list.with(read()?))))
+                self.work += CACHED_KEYS;
+                let answer = move || Ok(Answer::Attachments(id, AttachmentList::of(read()?)));
+                self.reads.push(Box::new(answer));
             }
-            Err(fault) => Box::new(|| Err(fault)),
-        };
-        self.reads.push(read);
+            Err(fault) => self.reads.push(Box::new(|| Err(fault))),
+        }
+        Err(Missing)
+    }
+
+    /// Looks up which keys of a slice still have the lease.
+    fn check_keys(&mut self, id: LeaseId, mut slice: AttachmentList) -> Result<(), Missing> {
+        let mut unread = Vec::new();
+        for key in std::mem::take(&mut slice.unchecked) {
+            self.work += KEY_WORK;
+            if let Some(version) = self.recent.and_then(|recent| recent.version(&key, self.at)) {
+                slice.classify(id, key, version.map(|version| version.lease));
+                continue;
+            }
+            match self.machine.get_versioned(&key, Some(self.at), false) {
+                Ok(Lookup::Ready(found)) => slice.classify(id, key, found.map(|it| it.0.lease)),
+                Ok(Lookup::Disk(read)) => unread.push((key, read)),
+                Err(fault) => unread.push((key, Box::new(|| Err(fault)))),
+            }
+        }
+
+        if unread.is_empty() {
+            let is_complete = slice.is_complete();
+            self.advanced.push(Answer::Attachments(id, slice));
+            return if is_complete { Ok(()) } else { Err(Missing) };
+        }
+        self.reads.push(Box::new(move || -> Result<Answer, ReadFault> {
+            for (key, read) in unread {
+                slice.classify(id, key, read()?.map(|(version, _)| version.lease));
+            }
+            Ok(Answer::Attachments(id, slice))
+        }));
         Err(Missing)
     }
 }

@@ -23,6 +23,7 @@
 use crate::replica::apply::change_buffer::ChangeBuffer;
 use crate::replica::machine::{Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
 use crate::replica::rows::leases::{Ending, Leases};
+use crate::replica::rows::sessions::{SessionWrite, StoredOutcome};
 use attachments::AttachmentChange;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_RANGE_KEYS};
@@ -199,6 +200,19 @@ impl TxnFacts {
         step
     }
 
+    /// The outcome that the session of a retry has kept.
+    pub fn outcome_of(&self, write: SessionWrite, before: &Before<'_>) -> Step<StoredOutcome> {
+        // A planted bug may have moved the state of `before` back.
+        let mut state = Attempt { at: before.machine.last_seq(), ..self.ask(before) };
+        let key = write.outcome_key();
+        let Ok(value) = state.value(&key) else {
+            let reads = state.reads;
+            return Step::Read(Box::new(move || read_all(reads, usize::MAX)));
+        };
+        let stored = StoredOutcome::decode(&key, write.sequence, &value);
+        Step::Decided(stored.expect("each row was checked when it was written or loaded"))
+    }
+
     /// Drops the answers for an entry that is decided.
     pub fn forget_answers(&mut self) {
         // Most entries need no job, and empty trees are slow to drop.
@@ -252,7 +266,9 @@ impl TxnFacts {
                 }
                 Answer::Count(bounds, count) => drop(self.counts.insert(bounds, count)),
                 Answer::Value(key, value) => drop(self.values.insert(key, value)),
-                Answer::Attachments(id, list) => drop(self.attachments.insert(id, list)),
+                Answer::Attachments(id, step) => {
+                    self.attachments.entry(id).or_default().extend(step);
+                }
             }
         }
     }
@@ -514,7 +530,7 @@ impl State for Attempt<'_> {
 }
 
 /// The first slice of the keys of a range, and where the range continues after the reserved keys.
-fn key_slice<'a>(
+pub(super) fn key_slice<'a>(
     start: &'a [u8],
     end: &'a [u8],
     at: SequenceNumber,

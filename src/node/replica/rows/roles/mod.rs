@@ -11,7 +11,7 @@
 
 use crate::replica::rows::sessions::RowError;
 use beachdb_base::InternalOp;
-use beachdb_base::access::{AccessChange, AccessRefusal, Rights, RoleChange, RoleStep};
+use beachdb_base::access::{AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, User};
 use beachdb_base::limits::{MAX_PERMISSIONS, MAX_ROLES, MAX_USER_ROLES};
 use beachdb_base::region::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,6 +142,13 @@ impl Roles {
     /// All roles, by name.
     pub fn all(&self) -> impl Iterator<Item = (&String, &Permissions)> {
         self.by_name.iter()
+    }
+
+    /// Whether the grants or the roles of a user give it a right to a key. It may also be an admin.
+    pub fn may(&self, user: &User, right: Rights, key: &[u8]) -> bool {
+        let is_granted = |rights: &Rights| rights.read && right.read || rights.write && right.write;
+        user.grants.iter().any(|(prefix, rights)| is_granted(rights) && key.starts_with(prefix))
+            || self.of_user(&user.name).any(|(_, role)| role.end_around(right.write, key).is_some())
     }
 
     /// The roles of a user, by name.

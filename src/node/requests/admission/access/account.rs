@@ -40,8 +40,7 @@ impl<'a> Account<'a> {
     }
 
     pub fn may(self, right: Rights, key: &[u8]) -> bool {
-        self.prefixes(right).any(|prefix| key.starts_with(prefix))
-            || self.permissions().any(|role| role.end_around(right.write, key).is_some())
+        self.roles.may(self.user, right, key)
     }
 
     /// Whether the grants and roles together cover all keys from `start` up to and without `end`

@@ -29,6 +29,7 @@
 
 use super::Arrival;
 use crate::replica::Replica;
+use crate::replica::apply::ReplayLack;
 use crate::replica::rows::users::{Known, Users};
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{BusyReason, Ticket};
@@ -439,10 +440,22 @@ pub(crate) fn check(
             verdict = Err(refusal);
         }
     }
+    if cx.replica.is_before_own_addition() && shows_old_state(command) {
+        return Err(cx.refuse_stale(opcode, ReplayLack::Addition));
+    }
     if verdict.is_ok() && can_wait(command) || cx.replica.knows_users() {
         return verdict;
     }
     Err(users_unknown(cx, opcode))
+}
+
+/// Whether a node would answer with keys or users of its own state, without a question to a leader.
+fn shows_old_state(command: &Command<'_>) -> bool {
+    match command.operation {
+        Operation::Document(subject) | Operation::Describe(subject) => subject == Subject::Users,
+        Operation::Watch(_) | Operation::Backup(_) | Operation::Query(_) => true,
+        _ => command.is_stale,
+    }
 }
 
 /// Whether a request asks for the state of a node that waits for its first users. Nobody can log

@@ -103,6 +103,11 @@ impl Forwarding {
         !self.has_undecided() && self.waiting.is_empty()
     }
 
+    /// The batches that are in no log.
+    pub fn waiting_batches(&self) -> impl Iterator<Item = &[u8]> {
+        self.waiting.iter().map(|write| &write.batch[..])
+    }
+
     /// Whether a write may be in a leader's log.
     pub fn has_undecided(&self) -> bool {
         !self.sent.is_empty() || !self.placed.is_empty()

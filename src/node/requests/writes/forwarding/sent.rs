@@ -77,7 +77,9 @@ impl Sent {
         if self.equalled.is_empty() {
             self.equalled = self.writes.iter().map(|write| (write.batch.clone(), false)).collect();
         }
-        let Some(is_equalled) = self.equalled.get_mut(&entry.payload) else { return };
+        // The leader may have marked the batch.
+        let batch = beachdb_base::batch::with_tombstones(&entry.payload, false);
+        let Some(is_equalled) = self.equalled.get_mut(&batch) else { return };
         *is_equalled = true;
         if self.outcomes.len() < MAX_OUTCOMES {
             self.outcomes.entry(entry.index).or_default();

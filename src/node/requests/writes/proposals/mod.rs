@@ -257,7 +257,7 @@ impl Proposals {
                 let is_unknown = cx.replica.requires_login()
                     && self.grants.after(proposal.applied, renewals.ids.clone()).is_some();
                 if !is_unknown && cx.replica.lacks(FEATURE_LEASES).is_none() {
-                    cx.replica.take_renewals(&renewals, Urgency::from_time(now_ms));
+                    cx.replica.take_renewals(cx.now, &renewals, Urgency::from_time(now_ms));
                 }
             }
         }

@@ -1,0 +1,130 @@
+//! The versions of plain puts, small range deletes, and how their rules begin.
+
+use super::*;
+use crate::types::{FEATURES, RULE_FEATURES};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::{AUTO_HISTORY_NS, MAX_RANGE_DELETES};
+use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
+
+impl Cluster {
+    fn version(&self, node: u64, key: &str) -> u64 {
+        self.versions(node, key, &format!("{key}\0")).entries[0].version
+    }
+
+    fn delete_prefix(&mut self, node: u64, prefix: &str) {
+        let mut batch = WriteBatch::new();
+        batch.delete_range(prefix.as_bytes(), format!("{prefix}~").as_bytes()).unwrap();
+        let origin = self.send_batch(node, &batch);
+        assert!(matches!(self.answer(node, origin), Response::Written { .. }));
+    }
+
+    fn range_deletes(&self, node: u64) -> usize {
+        self.node(node).machine().range_deletes()
+    }
+
+    fn put_many(&mut self, node: u64, prefix: &str, count: usize) {
+        let mut batch = WriteBatch::new();
+        (0..count).for_each(|n| batch.put(format!("{prefix}{n}").as_bytes(), b"").unwrap());
+        let origin = self.send_batch(node, &batch);
+        assert!(matches!(self.answer(node, origin), Response::Written { .. }));
+    }
+}
+
+fn put_if_version(version: u64) -> Txn {
+    let target = CompareTarget::Version(version);
+    let compare = Compare { start: b"k".into(), end: None, target, is: CompareIs::Equal };
+    Txn { compares: vec![compare], then_ops: vec![TxnOp::put(*b"k", *b"t")], else_ops: Vec::new() }
+}
+
+#[test]
+fn no_version_compare_passes_after_a_plain_put() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    assert!(cluster.txn(leader, &put_if_version(0)).unwrap().succeeded);
+    let mut seen = vec![1];
+    for _ in 0..3 {
+        cluster.put(cluster.another(leader), "k", "plain");
+        for old in &seen {
+            assert!(!cluster.txn(leader, &put_if_version(*old)).unwrap().succeeded, "{old}");
+        }
+        let version = cluster.version(leader, "k");
+        assert!(cluster.txn(leader, &put_if_version(version)).unwrap().succeeded);
+        seen.extend([version, version + 1]);
+    }
+}
+
+#[test]
+fn rules_wait_for_every_member_and_leave_old_versions_unchanged() {
+    let (mut cluster, leader) = Cluster::created_without(RULE_FEATURES, 3, |_| {});
+    let old = cluster.another(leader);
+    cluster.link(leader, old, FEATURES & !RULE_FEATURES);
+    cluster.put(leader, "before", "");
+    cluster.delete_prefix(leader, "gone/");
+    assert_eq!(cluster.range_deletes(leader), 1);
+
+    cluster.link(leader, old, FEATURES);
+    cluster.put(leader, "after", "");
+    cluster.delete_prefix(leader, "gone/");
+    let seq = cluster.node(leader).last_seq().0 - 1;
+    cluster.crash(old, CrashKind::Process);
+    cluster.restart(old);
+    cluster.pass(1_000);
+    for node in 1..=3 {
+        assert_eq!(["before", "after"].map(|key| cluster.version(node, key)), [1, seq]);
+        assert_eq!(cluster.range_deletes(node), 1);
+    }
+}
+
+#[test]
+fn small_deletes_keep_the_history() {
+    let (mut cluster, node) = Cluster::with_leader(1, |config| config.history_ns = AUTO_HISTORY_NS);
+    cluster.put(node, "kept", "old");
+    let snapshot = cluster.node(node).last_seq();
+    cluster.put(node, "kept", "new");
+    for n in 0..MAX_RANGE_DELETES {
+        cluster.put(node, &format!("job/{n}/a"), "");
+        cluster.delete_prefix(node, &format!("job/{n}/"));
+        cluster.pass(10);
+    }
+    let old = cluster.ask(node, Request::Get { key: b"kept", snapshot });
+    assert_eq!(value_of(old).as_deref(), Some("old"));
+    assert!(cluster.node(node).status(Nanos(0)).history_cut.is_none());
+}
+
+#[test]
+fn range_of_1_000_keys_is_small() {
+    let (mut cluster, node) = Cluster::with_leader(1, |_| {});
+    for (keys, range_deletes) in [(1_000, 0), (1_001, 1)] {
+        cluster.put_many(node, "k/", keys);
+        let before = cluster.node(node).last_seq();
+        cluster.delete_prefix(node, "k/");
+        assert_eq!(cluster.node(node).last_seq(), before.next());
+        assert_eq!(cluster.range_deletes(node), range_deletes);
+        assert_eq!(cluster.get(node, "k/999"), None);
+    }
+}
+
+#[test]
+fn small_delete_succeeds_over_unreadable_tables() {
+    let (mut cluster, node) = Cluster::with_leader(1, tiny);
+    (0..200).for_each(|n| cluster.put(node, &format!("k/{n}"), &"v".repeat(500)));
+    cluster.crash(node, CrashKind::Process);
+    cluster.restart(node);
+    cluster.elect();
+    cluster.break_tables(node, true);
+    cluster.delete_prefix(node, "k/");
+    assert_eq!(cluster.range_deletes(node), 1);
+    cluster.break_tables(node, false);
+    assert_eq!(cluster.get(node, "k/0"), None);
+}
+
+#[test]
+fn early_cut_of_the_history_is_reported() {
+    let (mut cluster, node) = Cluster::created_without(RULE_FEATURES, 2, |_| {});
+    cluster.link(node, cluster.another(node), FEATURES & !RULE_FEATURES);
+    for n in 0..MAX_RANGE_DELETES / 2 {
+        cluster.delete_prefix(node, &format!("job/{n}/"));
+    }
+    cluster.pass(3_000);
+    let cut = cluster.node(node).status(Nanos(0)).history_cut.unwrap();
+    assert_eq!(serde_json::to_value(cut).unwrap()["reason"], "range_deletes");
+}

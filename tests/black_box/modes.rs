@@ -1,0 +1,43 @@
+//! Who may read the files of a node.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use testkit::{Daemon, beachctl};
+
+fn all_below(path: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| all_below(&path)).chain([path.to_owned()]).collect()
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+/// Runs a node until it has written a new table, and returns the tables.
+fn write_table(data: &Path) -> Vec<PathBuf> {
+    let daemon = Daemon::start_under(&["sh", "-c", "umask 022 && exec \"$@\"", "sh"], data, &[]);
+    daemon.connect().put(b"k", b"v").written();
+    beachctl(&["--endpoints", &daemon.listen.to_string(), "compact"], b"").ok();
+    assert!(daemon.terminate().0.success());
+    all_below(data)
+        .into_iter()
+        .filter(|path| path.extension().is_some_and(|e| e == "sst"))
+        .collect()
+}
+
+#[test]
+fn new_directory_is_private_and_an_existing_one_keeps_its_modes() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    write_table(&data);
+    for path in all_below(&data) {
+        assert_eq!(mode(&path) & 0o077, 0, "{}", path.display());
+        let for_group = if path.is_dir() { 0o750 } else { 0o640 };
+        fs::set_permissions(path, Permissions::from_mode(for_group)).unwrap();
+    }
+
+    let tables = write_table(&data);
+    assert_eq!(Vec::from_iter(tables.iter().map(|table| mode(table) & 0o047)), [0o040]);
+    assert_eq!(mode(&data), 0o750);
+}
