@@ -76,7 +76,7 @@ class Cluster:
 
     def split(self, key: str, *flags: str) -> Report:
         """A follower may lag for a moment."""
-        return self.launcher.wait_for(f"the split at {key}", lambda: self.ctl("region", "split", key, *flags))[0]
+        return self.launcher.wait_for(f"the split at {key}", lambda: self.ctl("region", "split", "--yes", key, *flags))[0]
 
     def load(self, region: int, prefix: str, flags: str) -> "subprocess.Popen[str]":
         fixed = ["--endpoints", self.endpoints(region), "--key-prefix", prefix, "--quiet", "--no-probe", "--json", "-"]

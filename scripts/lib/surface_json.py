@@ -92,7 +92,7 @@ beach-sim run --seed 1 --minutes 0.01 --json
 LAST_COMMANDS = """
 ctl transfer-leader 2 && ctl transfer-leader 1
 ctl member remove 2
-ctl region split m
+ctl region split m --yes
 ctl region list
 """
 FUNCTIONS = r"""

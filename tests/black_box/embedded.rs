@@ -243,7 +243,7 @@ mod alone {
                 .set("memory", "4GiB"),
         );
         let endpoint = server.client_address().to_string();
-        for args in [["region", "split", "m"], ["put", "z", "in region 2"]] {
+        for args in [&["region", "split", "--yes", "m"][..], &["put", "z", "in region 2"]] {
             let options = ["--endpoints", &endpoint, "--timeout", "20s"];
             testkit::beachctl(&[&options[..], &args].concat(), b"").ok();
         }

@@ -112,7 +112,7 @@ fn bad_line_stops_the_import() {
 fn regions_are_crossed() {
     let mut cluster = Cluster::at([Place::for_regions()]);
     cluster.form();
-    cluster.ctl(&["region", "split", "m"]).ok();
+    cluster.ctl(&["region", "split", "--yes", "m"]).ok();
     let file = cluster.dir.path().join("keys.ndjson");
     let import = |lines: &[(&str, &str)], options: &[&str]| {
         let text: String = lines.iter().map(|(key, value)| line(key, value)).collect();

@@ -166,7 +166,7 @@ fn usage_counts_each_key_once_after_a_split() {
     cluster.form();
     cluster.put(b"a", b"1");
     cluster.put(b"x", b"1");
-    cluster.ctl(&["region", "split", "m"]).ok();
+    cluster.ctl(&["region", "split", "--yes", "m"]).ok();
 
     assert_eq!(json_of(cluster.ctl(&["--json", "usage"]))["versions"], 2);
     assert_eq!(cluster.ctl(&["export", "--snapshot", "1s ago"]).code, Some(2));

@@ -3,5 +3,6 @@
 
 mod advice;
 mod cluster;
+mod consequences;
 mod harness;
 mod one_node;

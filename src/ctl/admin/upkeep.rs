@@ -8,6 +8,8 @@ use crate::cluster::regions;
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
 use crate::text::printable;
+use beachdb_base::RegionId;
+use beachdb_base::region::KeyRange;
 use beachdb_client::{AdminRequest, Client};
 use beachdb_proto::documents::{self, Document, Status};
 use beachdb_terminal::text::or_dash;
@@ -53,18 +55,27 @@ pub(super) fn status_since(
 /// `checkpoint`: one for each region.
 pub fn checkpoint(session: &mut Session, args: &Checkpoint) -> Result<(), Failure> {
     let Some(regions) = regions::on_this_node(session)? else {
-        return checkpoint_here(session, args, &args.dir);
+        let router = session.regions()?;
+        let keys = router.map().get(router.home()).map(|only| only.range.clone());
+        let keys = keys.filter(|_| session.global.region.is_none());
+        return checkpoint_here(session, args, &args.dir, keys.as_ref());
     };
     eprintln!(
         "beachctl: each region gets its own checkpoint, and the checkpoints are taken at different times"
     );
     let dir = args.dir.trim_end_matches('/');
-    regions
-        .into_iter()
-        .try_for_each(|(id, mut region)| checkpoint_here(&mut region, args, &id.name(dir)))
+    regions.into_iter().try_for_each(|(region, mut there)| {
+        checkpoint_here(&mut there, args, &region.id.name(dir), Some(&region.range))
+    })
 }
 
-fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Result<(), Failure> {
+/// Fails unless the checkpoint has all of `keys`.
+fn checkpoint_here(
+    session: &mut Session,
+    args: &Checkpoint,
+    dir: &str,
+    keys: Option<&KeyRange>,
+) -> Result<(), Failure> {
     let timeout = session.global.timeout;
     let mut client = this_node(session)?;
 
@@ -76,6 +87,15 @@ fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Resul
     let request = AdminRequest::Checkpoint { dir };
     let index = client.with_timeout(args.wait.max(timeout), |client| client.admin(&request))?;
     let status = status(&mut client)?;
+    if let Some(keys) = keys
+        && let Some(id) = status.region.map(RegionId)
+        && client.regions()?.map.get(id).is_none_or(|own| own.range != *keys)
+    {
+        return Err(Failure::NotServed(format!(
+            "region {id} was split meanwhile, so {dir} may lack keys. Delete the checkpoints of \
+             this command, and run it again"
+        )));
+    }
     let endpoint = client.endpoint();
     let checkpoint = status.checkpoint.as_ref();
     let dir = checkpoint.map_or(dir, |checkpoint| &checkpoint.dir);

@@ -4,18 +4,18 @@
 //! printed once and stored nowhere.
 
 use crate::cli::args::{Auth, User, UserAdd, UserGrant};
-use crate::cluster::regions::{finish, is_for_all};
+use crate::cluster::logins::{Differences, Logins, change_users, document};
+use crate::cluster::regions::{discover, is_for_all};
 use crate::cluster::session::Session;
-use crate::compat::messages;
 use crate::text::output::{Failure, table};
 use crate::text::{bytes, printable, readable};
+use beachdb_base::LogIndex;
 use beachdb_base::access::{self, AccessChange, Rights, Token, Verifier};
 use beachdb_base::backup::BackupRead;
-use beachdb_base::{LogIndex, RegionId};
-use beachdb_client::{ClientError, Effect, ErrorCode};
+use beachdb_client::Effect;
 use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
-use beachdb_proto::documents::{self, Document, Role, Users};
+use beachdb_proto::documents::{self, Role};
 use beachdb_proto::text;
 use beachdb_proto::text::without_controls;
 use beachdb_terminal::text::or_dash;
@@ -195,11 +195,6 @@ fn done(
     Ok(session.out.line(&text, &json!({"user": name, "index": index}))?)
 }
 
-fn document(session: &mut Session) -> Result<Document<Users>, Failure> {
-    let text = session.client()?.users()?;
-    printable::parse(&text).map_err(|why| Failure::Failed(format!("the reply is {why}")))
-}
-
 /// What a user of the USERS document may do, for people; empty: nothing.
 fn may(user: &documents::User) -> String {
     if user.admin {
@@ -261,66 +256,27 @@ fn role_may(role: &Role) -> String {
 }
 
 fn status(session: &mut Session) -> Result<(), Failure> {
-    let (required, here) = match document(session) {
-        Ok(document) => (document.required, document.required_here),
-        // A refusal shows that authentication is required.
-        Err(Failure::Client(e))
-            if matches!(
-                e.code(),
-                Some(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
-            ) =>
-        {
-            (true, true)
-        }
-        Err(e) => return Err(e),
-    };
+    let Logins { required, required_here: here, .. } = Logins::of(session)?;
+    let mut differences = Differences::default();
+    if is_for_all(session)? {
+        let map = discover(session)?;
+        differences = Differences::among(session, &map);
+    }
+    if let Some(open) = differences.of_logins() {
+        return Err(Failure::Failed(format!("{open}; run auth enable or auth disable again")));
+    }
     let text = match (required, here) {
         (true, true) => "on: authentication is required",
         (true, false) => "on, but this node was started with --auth off and does not require it",
         (false, true) => "off, but this node was started with --auth on and requires it",
         (false, false) => "off: authentication is not required",
     };
-    Ok(session.out.line(text, &json!({"required": required, "required_here": here}))?)
-}
-
-/// Changes the users in the region of the endpoints, and then in the others, because each region
-/// has its own copy.
-fn change_users(session: &mut Session, change: &AccessChange) -> Result<LogIndex, Failure> {
-    // An earlier run may have deleted the user in some regions only.
-    let is_gone = |error: &ClientError| {
-        matches!(change, AccessChange::Delete(_)) && messages::is_unknown_user(error)
-    };
-
-    // Before the change, which may end this login.
-    session.mapped_regions()?;
-    let at_home = session.client()?.change_users(change);
-    let goes_on = match &at_home {
-        Ok(_) => true,
-        Err(error) => error.effect() == Effect::Unknown || is_gone(error),
-    };
-    if !goes_on || !is_for_all(session)? {
-        return Ok(at_home?);
+    session.out.line(text, &json!({"required": required, "required_here": here}))?;
+    if let Some(users) = differences.of_users() {
+        return Err(Failure::Failed(format!("{users}; repeat the last change of each")));
     }
-
-    let regions = session.regions()?;
-    let home = regions.home();
-    regions.refresh();
-    let others: Vec<RegionId> =
-        regions.map().iter().map(|region| region.id).filter(|id| *id != home).collect();
-    let mut failed = Vec::new();
-    for region in others {
-        let changed = regions.client(region).and_then(|client| client.change_users(change));
-        if let Err(error) = changed
-            && !is_gone(&error)
-        {
-            failed.push(format!("region {region} has not confirmed the change: {error}"));
-        }
+    match &differences.unknown[..] {
+        [] => Ok(()),
+        unknown => Err(Failure::NotServed(unknown.join("\nbeachctl: "))),
     }
-    regions.client(home)?;
-
-    let again = match change {
-        AccessChange::Add(_) => "when all regions answer, delete the user and add it again",
-        _ => "run the command again when all regions answer",
-    };
-    finish(&failed, again).and(at_home.map_err(Failure::from))
 }

@@ -38,6 +38,9 @@ pub struct Split {
     /// Only check whether the split is possible
     #[arg(long)]
     pub dry_run: bool,
+    /// Confirm the split, which cannot be undone
+    #[arg(long)]
+    pub yes: bool,
 }
 
 /// `region add`, and the first half of `region move`.

@@ -118,7 +118,7 @@ pub(crate) fn ports_of_node(session: &Session, endpoint: &str) -> Vec<String> {
 /// for one region only.
 pub(crate) fn on_this_node(
     session: &mut Session,
-) -> Result<Option<Vec<(RegionId, Session)>>, Failure> {
+) -> Result<Option<Vec<(Region, Session)>>, Failure> {
     if !is_for_all(session)? {
         return Ok(None);
     }
@@ -129,7 +129,7 @@ pub(crate) fn on_this_node(
     let there = |region: &Region| {
         let here = home.address_of(region.id, &endpoint).filter(|_| hosted.contains(&region.id));
         (
-            region.id,
+            region.clone(),
             session.at(region.id, here.map_or_else(|| region.endpoints(), |here| vec![here])),
         )
     };

@@ -7,6 +7,8 @@ use beachdb_client::internal::{Home, router_in};
 use beachdb_client::{Client, ClientError, ClientOptions, ClientTls, Endpoints, Login, Regions};
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// How long a map of the regions counts as recent.
 const MAP_AGE_NS: u64 = 1_000_000_000;
@@ -25,6 +27,8 @@ pub struct Session {
     clock: OsClock,
     /// `global.endpoints` are those of `--region` by now.
     is_in_region: bool,
+    /// The command shows one region, and has yet to say which. Twins share it.
+    owes_region: Arc<AtomicBool>,
     tls: Option<ClientTls>,
     login: Option<Login>,
 }
@@ -48,6 +52,7 @@ impl Session {
             mapped_at,
             clock,
             is_in_region: false,
+            owes_region: Arc::default(),
             tls,
             login,
         })
@@ -77,7 +82,14 @@ impl Session {
         if !is_only && !is_candidate {
             self.home.check(&client)?;
         }
+        name_region(&self.owes_region, &client);
         Ok(client)
+    }
+
+    /// Sets whether the next command shows only the region of the endpoints. If there are several,
+    /// its first connection then says so.
+    pub(crate) fn shows_one_region(&self, shows_one: bool) {
+        self.owes_region.store(shows_one && self.global.region.is_none(), Ordering::Relaxed);
     }
 
     /// Sets whether the next requests fail in an unrelated cluster, instead of following it.
@@ -96,6 +108,9 @@ impl Session {
             self.mapped_at = self.clock.now();
         }
         let regions = self.regions.as_mut().expect("made above");
+        if self.owes_region.load(Ordering::Relaxed) {
+            name_region(&self.owes_region, regions.last_client());
+        }
         regions.explain(self.global.explain);
         regions.set_exactly_once(self.global.exactly_once);
         Ok(regions)
@@ -144,6 +159,7 @@ impl Session {
             mapped_at: Nanos::ZERO,
             clock: OsClock::new(),
             is_in_region: self.is_in_region,
+            owes_region: Arc::clone(&self.owes_region),
             tls: self.tls.clone(),
             login: self.login.clone(),
         }
@@ -170,5 +186,14 @@ impl Session {
     /// Closes the connections. The next request connects to the first endpoint that replies.
     pub(crate) fn disconnect(&mut self) {
         self.regions = None;
+    }
+}
+
+fn name_region(is_owed: &AtomicBool, client: &Client) {
+    let region = client.server().and_then(|hello| hello.region()).filter(|id| id.is_valid());
+    if let Some(region) = region
+        && is_owed.swap(false, Ordering::Relaxed)
+    {
+        eprintln!("beachctl: this covers only region {region}; choose another with --region N");
     }
 }

@@ -1,6 +1,7 @@
 //! Causes that errors carry only in their text. No other file of this crate matches such text.
 
 use beachdb_base::NodeId;
+use beachdb_base::access::AccessRefusal;
 use beachdb_client::{ClientError, ErrorCode, ErrorReply};
 use beachdb_raft::ProposeError;
 
@@ -14,6 +15,12 @@ pub fn is_already_member(error: &ClientError, node: NodeId) -> bool {
 /// Whether a change was refused because its user does not exist. 0.1.0 words this differently.
 pub fn is_unknown_user(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::BadRequest) && error.to_string().contains("no user")
+}
+
+/// Whether a new user was refused because its name exists.
+pub fn is_known_user(error: &ClientError) -> bool {
+    let expected = AccessRefusal::UserExists.to_string();
+    error.code() == Some(ErrorCode::BadRequest) && error.to_string().contains(&expected)
 }
 
 /// The reason of `BUSY`. `proto-spec/errors.md` defines it as the first word of the message.
@@ -37,7 +44,6 @@ pub(super) fn names_code(error: &str, codes: &[ErrorCode]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use beachdb_base::access::AccessRefusal;
 
     #[test]
     fn messages_are_those_that_the_protocol_fixes() {

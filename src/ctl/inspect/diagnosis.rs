@@ -1,5 +1,6 @@
 //! What `doctor` and `top` add for a cluster with several regions.
 
+use crate::cluster::logins::Differences;
 use crate::cluster::look::Look;
 use crate::cluster::regions::ask_node;
 use crate::cluster::session::Session;
@@ -41,7 +42,34 @@ pub(crate) fn findings(session: &Session, looks: &[Look]) -> Vec<Finding> {
     found.extend(gaps(&looks.iter().map(|look| &look.region).collect()));
     found.extend(old_addresses(&truth, &replies));
     found.extend(misplaced_replicas(looks, &replies));
+    found.extend(different_logins(session, looks));
     found
+}
+
+fn different_logins(session: &Session, looks: &[Look]) -> Vec<Finding> {
+    let answering = looks.iter().filter(|look| look.survey.answers().next().is_some());
+    let differences = Differences::among(session, &answering.map(|look| &look.region).collect());
+    let finding = |what: &str, seen: Option<String>, todo: &str| {
+        Some(Finding {
+            rule: "region_logins_differ",
+            level: Level::Now,
+            nodes: Vec::new(),
+            what: what.to_owned(),
+            seen: seen?,
+            todo: todo.to_owned(),
+        })
+    };
+    let open = finding(
+        "some regions serve their keys without a login",
+        differences.of_logins(),
+        "run beachctl auth enable again",
+    );
+    let users = finding(
+        "a change of users has not reached all regions",
+        differences.of_users(),
+        "repeat the last beachctl user command for each of these users",
+    );
+    open.into_iter().chain(users).collect()
 }
 
 /// Replaces the advice for a region of which no replica replies. The endpoints are not the cause.

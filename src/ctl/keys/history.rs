@@ -9,9 +9,9 @@ use crate::text::bytes::typed;
 use crate::text::document::Line;
 use crate::text::output::Failure;
 use crate::text::wildcard;
-use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::timeline::{Moment, TimelineView, show_time};
+use beachdb_base::{RegionId, SequenceNumber};
 use beachdb_client::{Client, ClientError, ErrorCode, WatchOptions};
 use serde_json::json;
 use std::collections::VecDeque;
@@ -40,7 +40,7 @@ fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> R
     let most = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     let client = session.client_for(key)?;
     let mut attempt = 1;
-    let versions = loop {
+    let (versions, floor) = loop {
         match read(client, key, most) {
             Err(e) if e.code() == Some(ErrorCode::SnapshotTooOld) && attempt < ATTEMPTS => {
                 attempt += 1;
@@ -48,6 +48,13 @@ fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> R
             result => break result?,
         }
     };
+    let is_child = client.server().and_then(|hello| hello.region()) > Some(RegionId::FIRST);
+    if is_child && versions.front().is_some_and(|oldest| oldest.seq < floor) {
+        eprintln!(
+            "beachctl: the versions before sequence number {floor} are gone; a split ends the \
+             history of the keys that it moves"
+        );
+    }
     let timeline = if times || as_json {
         queries::timeline(client, SequenceNumber::ZERO)?
     } else {
@@ -75,8 +82,12 @@ fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> R
     Ok(())
 }
 
-/// The last versions, at most `most`, oldest first.
-fn read(client: &mut Client, key: &[u8], most: usize) -> Result<VecDeque<Change>, ClientError> {
+/// The last versions, at most `most`, oldest first, and the start of the history.
+fn read(
+    client: &mut Client,
+    key: &[u8],
+    most: usize,
+) -> Result<(VecDeque<Change>, SequenceNumber), ClientError> {
     // After this read, the node has applied every write that was acknowledged before.
     client.get(key)?;
     let options = WatchOptions::key(key);
@@ -113,7 +124,7 @@ fn read(client: &mut Client, key: &[u8], most: usize) -> Result<VecDeque<Change>
             }
         }
     }
-    Ok(versions)
+    Ok((versions, floor))
 }
 
 /// `history trim`.

@@ -4,7 +4,7 @@ use crate::admin::{backup, cert, compaction, init, members, region, upkeep, user
 use crate::bulk::{export, import, load};
 use crate::cli::additions::Flags;
 use crate::cli::any_command::AnyCommand;
-use crate::cli::args::{Args, Command};
+use crate::cli::args::{Args, Command, Lease, Member, User};
 use crate::cluster::regions;
 use crate::cluster::session::Session;
 use crate::inspect::{clients, doctor, explained, frames, monitor, nodes, top, trace, usage};
@@ -26,7 +26,9 @@ fn run_with(session: &mut Session, command: &Command, flags: Flags) -> Result<()
     session.pin_cluster(is_bulk || session.global.exactly_once);
 
     regions::enter(session)?;
+    session.shows_one_region(shows_one_region(command));
     let result = run_only(session, command, flags);
+    session.shows_one_region(false);
     let answered = match &result {
         Ok(()) | Err(Failure::Silent) => true,
         // A condition is judged when its write is applied, so that one has waited for as much as
@@ -38,6 +40,23 @@ fn run_with(session: &mut Session, command: &Command, flags: Flags) -> Result<()
         explained::explain(session);
     }
     result
+}
+
+/// Whether the command has no key, and uses only the region of the endpoints.
+const fn shows_one_region(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Status
+            | Command::Stats
+            | Command::Clients(_)
+            | Command::Slowlog
+            | Command::Trace(_)
+            | Command::Monitor(_)
+            | Command::TransferLeader(_)
+            | Command::Lease(Lease::List)
+            | Command::Member(Member::List)
+            | Command::User(User::List)
+    )
 }
 
 fn run_only(session: &mut Session, command: &Command, flags: Flags) -> Result<(), Failure> {

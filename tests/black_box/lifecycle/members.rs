@@ -81,7 +81,7 @@ fn removed_member_stays_for_another_region() {
     hosts.iter().for_each(|host| host.wait_for("serving"));
     let [a, b] = &hosts;
     a.ctl("put z old").ok();
-    a.ctl("region split m").ok();
+    a.ctl("region split m --yes").ok();
 
     a.ctl(&format!("--region 1 member remove {}", b.status()["node"])).ok();
     b.wait_for("removed");

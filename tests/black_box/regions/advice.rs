@@ -88,7 +88,7 @@ fn refused_split_names_the_last_key() {
     node.ctl(&["compact"]).ok();
     check("m").fails(1, "the key p0007, which would move");
     node.ctl(&["del", "p0007"]).ok();
-    node.ctl(&["region", "split", "m"]).ok();
+    node.ctl(&["region", "split", "--yes", "m"]).ok();
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn refused_split_names_the_last_key() {
 fn etcdctl_after_a_split() {
     let (directory, node) = node(&[]);
     for flags in [&["--dry-run"][..], &[]] {
-        let ran = node.ctl(&[&["region", "split", "c"], flags].concat());
+        let ran = node.ctl(&[&["region", "split", "--yes", "c"], flags].concat());
         ran.fails(0, "etcd's API refuses the keys from c on");
     }
     let at = ["--dial-timeout=30s", "--command-timeout=30s", "--endpoints", &node.address(1)];
@@ -128,7 +128,7 @@ fn restore_of_one_region_after_the_other() {
     old.ctl(&["checkpoint", path("before").to_str().unwrap()]).ok();
     let advice = restore(&path("before"), (&old, 1), &path("whole"), &["--cluster-id", "bay.2"]);
     assert!(advice.contains("member add"), "{advice}");
-    old.ctl(&["region", "split", "m"]).ok();
+    old.ctl(&["region", "split", "--yes", "m"]).ok();
     old.ctl(&["checkpoint", path("after").to_str().unwrap()]).ok();
     for (id, from, flags, missing) in [
         (2, "after", &[][..], "no replica of region 2 replies"),
@@ -169,7 +169,7 @@ fn restore_of_one_region_after_the_other() {
 fn regions_restored_on_separate_nodes() {
     let (directory, old) = node(&[]);
     let path = |name: &str| directory.path().join(name);
-    old.ctl(&["region", "split", "m"]).ok();
+    old.ctl(&["region", "split", "--yes", "m"]).ok();
     old.ctl(&["checkpoint", path("monday").to_str().unwrap()]).ok();
     let [first, second] =
         [(2, "monday", "bay"), (3, "monday.2", "bay.2")].map(|(id, from, name)| {

@@ -24,7 +24,7 @@ pub fn split(node: &Node, args: &[&str]) {
     wait_until("the split is accepted", || {
         node.ctl(&[&["region", "split", "--dry-run"], args].concat()).code == Some(0)
     });
-    node.ctl(&[&["region", "split"], args].concat()).ok();
+    node.ctl(&[&["region", "split", "--yes"], args].concat()).ok();
 }
 
 pub fn rules(node: &Node) -> Vec<String> {
@@ -75,7 +75,7 @@ fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
         assert!(before["term"].is_u64() && before["leader"].is_u64(), "{before}");
         assert_eq!(self::status(&nodes[0].address(region))["term"], before["term"]);
     }
-    nodes[0].ctl(&["region", "split", "c"]).fails(3, "node 3 does not answer");
+    nodes[0].ctl(&["region", "split", "--yes", "c"]).fails(3, "node 3 does not answer");
 
     std::fs::remove_dir_all(&nodes[2].data).unwrap();
     nodes[2].start(&["--join"]);

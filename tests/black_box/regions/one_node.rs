@@ -55,7 +55,7 @@ fn routers_and_older_clients_find_every_key_after_splits() {
     early.put(b"a", b"1").unwrap();
     assert!(!node.data.join("regions").exists() && plain.server().unwrap().region().is_none());
     for key in ["m", "t", "g"] {
-        node.ctl(&["region", "split", key]).ok();
+        node.ctl(&["region", "split", "--yes", key]).ok();
     }
     let bounds: Vec<String> =
         node.regions().iter().map(|line| format!("{}{}", line["region"], line["start"])).collect();
@@ -119,7 +119,7 @@ fn routers_and_older_clients_find_every_key_after_splits() {
 fn tables_are_loaded_read_and_dropped_across_regions() {
     let (_directory, node) = node(&[]);
     node.ctl(&["table", "create", "readings", "--key", "station:text,at:int"]).ok();
-    node.ctl(&["region", "split", "--table", "readings", "oslo"]).ok();
+    node.ctl(&["region", "split", "--yes", "--table", "readings", "oslo"]).ok();
     let row = |n: usize| {
         format!("{{\"station\":\"{}\",\"at\":{n},\"c\":1}}\n", ["rome", "bern", "oslo"][n % 3])
     };
@@ -158,7 +158,7 @@ fn roles_and_alarms_stay_in_the_first_region() {
     ok("auth/user/grant", r#"{"user":"app","role":"reader"}"#);
     ok("maintenance/alarm", r#"{"action":"ACTIVATE","alarm":"NOSPACE"}"#);
     assert!(node.ctl(&["doctor"]).stdout.contains("a client has raised an alarm"));
-    node.ctl(&["region", "split", "m"]).ok();
+    node.ctl(&["region", "split", "--yes", "m"]).ok();
     let [first, second] =
         ["1", "2"].map(|region| node.ctl(&["--region", region, "user", "list"]).ok());
     assert!(first.contains("role reader") && first.contains("read from \"a\""), "{first}");
@@ -178,7 +178,7 @@ fn roles_and_alarms_stay_in_the_first_region() {
 #[ignore = "long"]
 fn first_role_can_be_added_after_a_split() {
     let (_directory, node) = node(&[]);
-    node.ctl(&["region", "split", "m"]).ok();
+    node.ctl(&["region", "split", "--yes", "m"]).ok();
     let response = post(&node, 1, "auth/role/add", r#"{"name":"reader"}"#);
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
@@ -192,7 +192,8 @@ fn transactions_watches_and_leases_belong_to_one_region() {
     };
     // The first version of the key "pp".
     assert!(etcd(1, "cHA=").starts_with("HTTP/1.1 200"));
-    node.ctl(&["region", "split", "m"]).fails(1, "a transaction or the etcd API has written");
+    node.ctl(&["region", "split", "--yes", "m"])
+        .fails(1, "a transaction or the etcd API has written");
     node.ctl(&["compact"]).ok();
     node.ctl(&["region", "split", "m", "--dry-run"])
         .fails(1, "a transaction or the etcd API has written");
@@ -202,7 +203,7 @@ fn transactions_watches_and_leases_belong_to_one_region() {
     node.ctl(&["put", "b", "leased", "--lease", &lease.to_string()]).ok();
     let mut watching = TcpStream::connect(node.address(1)).unwrap();
     watching.write_all(b"WATCH a z\n").unwrap();
-    node.ctl(&["region", "split", "m"]).ok();
+    node.ctl(&["region", "split", "--yes", "m"]).ok();
 
     watching.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(watching));
@@ -222,7 +223,8 @@ fn transactions_watches_and_leases_belong_to_one_region() {
     assert_eq!(node.ctl(&["--region", "2", "--json", "lease", "list"]).ok(), "");
     node.ctl(&["put", "y", "leased", "--ttl", "10m"]).ok();
     assert_eq!(node.ctl(&["--region", "2", "--json", "lease", "list"]).ok().lines().count(), 1);
-    node.ctl(&["region", "split", "x"]).fails(1, "a transaction or the etcd API has written");
+    node.ctl(&["region", "split", "--yes", "x"])
+        .fails(1, "a transaction or the etcd API has written");
 }
 
 #[test]
@@ -232,14 +234,15 @@ fn splits_are_refused_without_room_and_a_child_waits_for_its_port() {
     node.ctl(&["checkpoint", "regions/5"]).fails(1, "the node itself uses regions");
     let taken = TcpListener::bind(node.address(2)).unwrap();
     std::thread::scope(|scope| {
-        let split = scope
-            .spawn(|| beachctl(&["--endpoints", &node.address(1), "region", "split", "m"], b""));
+        let split = scope.spawn(|| {
+            beachctl(&["--endpoints", &node.address(1), "region", "split", "--yes", "m"], b"")
+        });
         wait_until("the log names the port", || node.log().contains("a port is in use"));
         drop(taken);
         split.join().unwrap().ok();
     });
-    node.ctl(&["region", "split", "m"]).fails(1, "region 2 begins at this key already");
-    node.ctl(&["region", "split", "t"]).fails(1, "3 regions need --request-memory 480MiB");
+    node.ctl(&["region", "split", "--yes", "m"]).fails(1, "region 2 begins at this key already");
+    node.ctl(&["region", "split", "--yes", "t"]).fails(1, "3 regions need --request-memory 480MiB");
 }
 
 #[test]
@@ -248,7 +251,7 @@ fn checkpoints_of_all_regions_restore_to_a_cluster_without_overlap() {
     let (directory, mut old) = node(&[]);
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     old.ctl(&["checkpoint", &path("before")]).ok();
-    old.ctl(&["region", "split", "m"]).ok();
+    old.ctl(&["region", "split", "--yes", "m"]).ok();
     old.ctl(&["put", "z", "new"]).ok();
     assert_eq!(old.ctl(&["checkpoint", &path("after")]).ok().lines().count(), 2);
     assert_eq!(old.ctl(&["verify"]).ok().lines().count(), 2);
@@ -378,7 +381,7 @@ fn recover(dir: &std::path::Path, flags: &[&str]) {
 #[ignore = "long"]
 fn commands_for_one_region_say_so() {
     let (_directory, node) = node(&[]);
-    let sizes = node.ctl(&["--json", "region", "split", "m"]).ok();
+    let sizes = node.ctl(&["--json", "region", "split", "--yes", "m"]).ok();
     assert!(
         !sizes.contains(r#"_bytes":0"#),
         "the check flushes, so the sizes include new keys: {sizes}"
@@ -403,7 +406,7 @@ fn split_is_refused_if_the_cluster_uses_an_address_of_the_child() {
     node.peer = node.address(2).parse().unwrap();
     node.start(&[]);
     node.ctl(&["put", "a", "1"]).ok();
-    node.ctl(&["region", "split", "m"]).fails(1, "which the cluster uses already");
+    node.ctl(&["region", "split", "--yes", "m"]).fails(1, "which the cluster uses already");
 }
 
 #[test]
@@ -419,7 +422,7 @@ fn closed_terminal_ends_the_process() {
         node.start_on(terminal.into(), &[]);
         node.ctl(&["put", "a", "1"]).ok();
         if is_split {
-            node.ctl(&["region", "split", "m"]).ok();
+            node.ctl(&["region", "split", "--yes", "m"]).ok();
         }
         drop(master);
         assert_eq!(node.stop("HUP"), Some(0));

@@ -55,7 +55,7 @@ fn regions_share_one_file() {
     old.wait_ready(&[1]);
     old.put(b"apple", b"1");
     old.put(b"zebra", b"1");
-    old.ctl(&["region", "split", "m"]).ok();
+    old.ctl(&["region", "split", "--yes", "m"]).ok();
     // Afterwards, no node has both regions.
     old.spawn_with(2, &["--join"]);
     wait_until("the start", || old.node(2).status().is_some());

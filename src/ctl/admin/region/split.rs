@@ -50,15 +50,16 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
     let kept = kept.0;
     let moved = all.0.saturating_sub(kept);
     print_cost(&look, (kept, moved));
-    if parent == RegionId::FIRST {
-        warn_of_etcd(&key);
-    }
+    print_consequences(parent, &key);
     let mut result = json!({"parent": parent, "child": null, "kept_bytes": kept, "moved_bytes": moved, "leader": null});
     if args.dry_run {
         return Ok(session.out.line(
             &format!("OK region {parent} can be split at {}", show(&key, false)),
             &result,
         )?);
+    }
+    if !args.yes {
+        return Err(Failure::Usage("nothing was changed; add --yes to confirm the split".into()));
     }
     let highest = map.iter().map(|region| region.id).max().unwrap_or(RegionId::FIRST);
     let reserved = session
@@ -170,14 +171,21 @@ fn print_cost(look: &Look, (kept, moved): (u64, u64)) {
     }
 }
 
-/// Only region 1 serves etcd's API, so a split of it takes keys and calls away from that API.
-fn warn_of_etcd(key: &[u8]) {
+fn print_consequences(parent: RegionId, key: &[u8]) {
+    let key = quote(key);
+    eprintln!("beachctl: warning: a split cannot be undone");
     eprintln!(
-        "beachctl: warning: after the split, etcd's API refuses the keys from {} on, and ranges \
-         and watches that include them. It also refuses etcdctl snapshot save, endpoint hashkv, \
-         and changes of users. Use beachctl backup instead of snapshot save",
-        quote(key)
+        "beachctl: warning: it ends the history of the keys from {key} on, so their earlier \
+         versions can no longer be read or restored"
     );
+    // Only region 1 serves etcd's API.
+    if parent == RegionId::FIRST {
+        eprintln!(
+            "beachctl: warning: it ends etcdctl snapshot save, which is the only way back to etcd; \
+             use beachctl backup instead. etcd's API also refuses endpoint hashkv, changes of \
+             users, the keys from {key} on, and ranges and watches that include them"
+        );
+    }
 }
 
 /// The node that leads the child, as soon as one does.

@@ -20,11 +20,13 @@ pub(crate) const PAGES: &[Page] = &[
     Page {
         command: "region split",
         examples: &[
-            "beachctl region split m",
-            "beachctl region split --table readings oslo --leader 2",
+            "beachctl region split m --dry-run",
+            "beachctl region split m --yes",
+            "beachctl region split --table readings oslo --leader 2 --yes",
         ],
         notes: &[
-            "Regions help only if the event loop of one leader is the bottleneck, and the nodes have idle cores. A split cannot be undone.",
+            "Regions help only if the event loop of one leader is the bottleneck, and the nodes have idle cores.",
+            "A split cannot be undone. It ends etcdctl snapshot save, and the history of the keys that move.",
             "The ports of region N are those of region 1 plus 100 * (N - 1). All members must be connected voters.",
             "Batches, range deletes, transactions, watches, and mget must each stay within one region afterwards. The split is refused if a \
              transaction or the etcd API has written one of the keys that would move.",

@@ -57,7 +57,7 @@ fn files_of_a_second_region() {
     cluster.spawn_with(1, &[]);
     cluster.wait_ready(&[1]);
     cluster.ctl(&["put", "z", "before"]).ok();
-    cluster.ctl(&["region", "split", "m"]).ok();
+    cluster.ctl(&["region", "split", "--yes", "m"]).ok();
     wait_until("a write in region 2", || cluster.ctl(&["put", "z", "after"]).code == Some(0));
     cluster.terminate(1);
     let child = cluster.node(1).data.join("regions/2");
