@@ -36,6 +36,7 @@ pub mod others;
 pub mod outputs;
 pub mod plot;
 pub mod probe;
+pub mod regions;
 pub mod report;
 pub mod schedule;
 pub mod server_process;

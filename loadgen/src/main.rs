@@ -11,6 +11,7 @@ use beach_loadgen::driver::{Driver, DriverOptions};
 use beach_loadgen::etcd::Etcd;
 use beach_loadgen::others;
 use beach_loadgen::outputs::Output;
+use beach_loadgen::regions;
 use beach_loadgen::sessions::Sessions;
 use beach_loadgen::status::{self, say};
 use beach_loadgen::target::{Beachd, Protocol, Redis};
@@ -326,30 +327,36 @@ fn run(args: &Args, endpoints: &[SocketAddr]) -> Result<bool, String> {
     let endpoints = endpoints.to_vec();
     let history = args.history.as_deref().map(Output::begin).transpose()?;
     let prepared = args.run.prepare(&endpoints, args.pace.pace(), args.spin)?;
-    let workload = args.run.workload()?;
-    match args.target {
-        TargetName::Beachd if args.check => check(args, &endpoints, prepared, history),
+    let mut workload = args.run.workload()?;
+    let regions = match args.target {
         TargetName::Beachd => {
-            let beachd = beachd(args, &endpoints)?;
-            let measured = measure(args, &prepared, endpoints, beachd, workload)?.1;
+            regions::find(args.run.client(&endpoints)?, &endpoints, &mut workload)?
+        }
+        TargetName::Etcd | TargetName::Redis => vec![endpoints.clone()],
+    };
+    match args.target {
+        TargetName::Beachd if args.check => check(args, &regions, prepared, history),
+        TargetName::Beachd => {
+            let beachd = beachd(args, &regions)?;
+            let measured = measure(args, &prepared, &regions, beachd, workload)?.1;
             args.run.deliver(prepared, args.target.name(), &measured)
         }
         TargetName::Etcd => {
             let options = driver_options(args, &prepared, &endpoints)?;
             let etcd =
                 Etcd::discover(&options, args.etcd.conns(options.clients), args.etcd.spread)?;
-            let measured = measure(args, &prepared, endpoints, etcd, workload)?.1;
+            let measured = measure(args, &prepared, &regions, etcd, workload)?.1;
             args.run.deliver(prepared, args.target.name(), &measured)
         }
         TargetName::Redis => {
-            let measured = measure(args, &prepared, endpoints, Redis, workload)?.1;
+            let measured = measure(args, &prepared, &regions, Redis, workload)?.1;
             args.run.deliver(prepared, args.target.name(), &measured)
         }
     }
 }
 
 /// The client side of BeachDB's protocol, with sessions if the workload has read-modify-writes.
-fn beachd(args: &Args, endpoints: &[SocketAddr]) -> Result<Beachd, String> {
+fn beachd(args: &Args, regions: &[Vec<SocketAddr>]) -> Result<Beachd, String> {
     let timeout_ms = args.run.timeout.as_millis();
     let beachd = Beachd::new(u32::try_from(timeout_ms).unwrap_or(u32::MAX).max(1));
     let beachd = beachd.with_login(args.run.login()?);
@@ -357,23 +364,30 @@ fn beachd(args: &Args, endpoints: &[SocketAddr]) -> Result<Beachd, String> {
         return Ok(beachd);
     }
     let in_flight = args.run.clients.saturating_mul(args.run.pipeline);
-    let sessions = Sessions::register(args.run.client(endpoints)?, in_flight);
-    Ok(beachd.with_sessions(sessions.map_err(|e| format!("registering sessions: {e}"))?))
+    regions.iter().try_fold(beachd, |beachd, endpoints| {
+        let sessions = Sessions::register(args.run.client(endpoints)?, in_flight);
+        Ok(beachd.with_sessions(sessions.map_err(|e| format!("registering sessions: {e}"))?))
+    })
 }
 
 /// A run whose replies are recorded and verified.
 fn check(
     args: &Args,
-    endpoints: &[SocketAddr],
+    regions: &[Vec<SocketAddr>],
     prepared: Prepared,
     output: Option<Output>,
 ) -> Result<bool, String> {
+    if regions.len() > 1 {
+        return Err("--check compares sequence numbers, but the keys of this run are in several \
+                    regions; choose keys of one region with --key-prefix"
+            .into());
+    }
     let run = clock::unix_ns();
     let mut workload = args.run.workload()?;
     workload.stamp_values(run)?;
     let history = History::new(run, HISTORY_BYTES_MAX);
-    let checked = Checked::new(beachd(args, endpoints)?, history);
-    let (checked, mut measured) = measure(args, &prepared, endpoints.to_vec(), checked, workload)?;
+    let checked = Checked::new(beachd(args, regions)?, history);
+    let (checked, mut measured) = measure(args, &prepared, regions, checked, workload)?;
     let mut history = checked.into_history();
     measured.summary.check = Some(judge(&mut history));
     if let Some(output) = output {
@@ -403,16 +417,17 @@ fn driver_options(
 fn measure<P: Protocol>(
     args: &Args,
     prepared: &Prepared,
-    endpoints: Vec<SocketAddr>,
+    regions: &[Vec<SocketAddr>],
     protocol: P,
     mut workload: Workload,
 ) -> Result<(P, Measured), String> {
     debug_assert!(all_supported::<P>(&args.run.workload));
+    let endpoints = regions[0].clone();
     let options = driver_options(args, prepared, &endpoints)?;
     let beachd = args.target == TargetName::Beachd;
     let client = if beachd { Some(args.run.client(&endpoints)?) } else { None };
     let servers = Servers { endpoints, client };
-    let mut driver = Driver::connect(protocol, options)?;
+    let mut driver = Driver::connect_to_regions(protocol, options, &regions[1..])?;
     if let Some(client) = &servers.client
         && args.run.writes()
         && !args.overwrite

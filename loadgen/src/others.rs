@@ -10,7 +10,7 @@ use crate::workload::Workload;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_BATCH_CONDITIONS;
-use beachdb_client::{Client, ClientError, ClientOptions, ScanOptions};
+use beachdb_client::{ClientError, ClientOptions, Regions, ScanOptions};
 use beachdb_proto::text::quote;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ pub fn look(
     workload: &mut Workload,
 ) -> Result<ForeignKeys, ClientError> {
     options.timeout = options.timeout.min(PATIENCE);
-    let mut client = Client::with_options(options)?;
+    let mut client = Regions::with_options(options)?;
     let entries = (SAMPLE_BYTES / workload.mean_value_size().max(1)).clamp(1, SAMPLE_ENTRIES);
     let (_, end) = workload.range();
     for place in 0..SAMPLES {
@@ -83,15 +83,23 @@ pub fn look(
 /// Deletes the keys of this run, and of earlier runs with the same prefix and key size. Returns
 /// their number.
 pub fn clean_up(options: ClientOptions, workload: &mut Workload) -> Result<u64, ClientError> {
-    let mut client = Client::with_options(options)?;
+    let mut client = Regions::with_options(options)?;
+    client.set_exactly_once(false);
     let (mut start, end) = workload.range();
     let mut deleted = 0;
     loop {
         let limit = Some(MAX_BATCH_CONDITIONS as u64);
         let mut batch = WriteBatch::new();
         let mut last = None;
+        let map = client.map().clone();
+        let mut region = None;
         for entry in client.scan(ScanOptions { limit, ..ScanOptions::range(&start, &end) }) {
             let entry = entry?;
+            // A batch cannot span regions.
+            let owner = map.owner(&entry.key).map(|owner| owner.id);
+            if *region.get_or_insert(owner) != owner {
+                break;
+            }
             if workload.writes(&entry.key) && workload.wrote(&entry.key, &entry.value) {
                 batch.require(&entry.key, Expect::Seq(entry.seq))?;
                 batch.delete(&entry.key)?;

@@ -154,7 +154,8 @@ const LOGIN_ID: u64 = 2;
 pub struct Beachd {
     deadline_ms: u32,
     batch: WriteBatch,
-    sessions: Option<Sessions>,
+    /// Those of each region; empty if the workload needs none.
+    sessions: Vec<Sessions>,
     login: Option<Login>,
     /// The uid in the last reply to HELLO, or empty.
     cluster: String,
@@ -167,7 +168,7 @@ impl Beachd {
         Self {
             deadline_ms,
             batch: WriteBatch::new(),
-            sessions: None,
+            sessions: Vec::new(),
             login: None,
             cluster: String::new(),
         }
@@ -179,10 +180,11 @@ impl Beachd {
         Self { login, ..self }
     }
 
-    /// Uses these sessions for the writes of read-modify-writes.
+    /// Uses these sessions for the writes of read-modify-writes in the next region.
     #[must_use]
-    pub fn with_sessions(self, sessions: Sessions) -> Self {
-        Self { sessions: Some(sessions), ..self }
+    pub fn with_sessions(mut self, sessions: Sessions) -> Self {
+        self.sessions.push(sessions);
+        self
     }
 
     fn note_cluster(&mut self, header: &FrameHeader, body: &[u8]) {
@@ -275,23 +277,24 @@ impl Protocol for Beachd {
         let (key, value) = workload.key_value(op);
         let mut batch = WriteBatch::new(); // a reused batch would keep the numbers of its session
         batch.put(key, value).expect("the workload checked the sizes");
-        if let Some(sessions) = &mut self.sessions {
+        if let Some(sessions) = self.sessions.get_mut(workload.region_of(op.key)) {
             sessions.begin(id, &mut batch);
         }
         Self::put(&batch, id, self.deadline_ms, out);
     }
 
     fn repeats(&self, id: u64) -> bool {
-        self.sessions.as_ref().is_some_and(|sessions| sessions.is_open(id))
+        self.sessions.iter().any(|sessions| sessions.is_open(id))
     }
 
     fn encode_again(&mut self, before: u64, id: u64, out: &mut Vec<u8>) {
-        let sessions = self.sessions.as_mut().expect("only their writes are sent again");
+        let sessions = self.sessions.iter_mut().find(|sessions| sessions.is_open(before));
+        let sessions = sessions.expect("only their writes are sent again");
         Self::put(sessions.again(before, id), id, self.deadline_ms, out);
     }
 
     fn forget(&mut self, id: u64) {
-        if let Some(sessions) = &mut self.sessions {
+        for sessions in &mut self.sessions {
             sessions.end(id);
         }
     }

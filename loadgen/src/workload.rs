@@ -17,6 +17,7 @@
 use crate::draw::{self, Zipfian};
 pub use crate::spec::{Action, Distribution, Mix, Spec};
 use crate::stamp::Stamp;
+use beachdb_base::region::KeyRange;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{Rng, RngExt, SeedableRng};
 use std::collections::BTreeSet;
@@ -156,6 +157,8 @@ pub struct Workload {
     filler: Vec<u8>,
     next_filler: usize,
     stamps: Option<Stamps>,
+    /// The first key of each region after the first one.
+    borders: Vec<u64>,
 }
 
 impl Workload {
@@ -217,6 +220,7 @@ impl Workload {
             next_put: 0,
             next_get: 0,
             next_insert: keys.keys,
+            borders: Vec::new(),
             newest: keys.keys,
             answered: BTreeSet::new(),
             prefix_bytes: KEY_PREFIX.len(),
@@ -242,14 +246,56 @@ impl Workload {
 
     /// The range of all keys that it can write: the first key, and the end of the range (excluded).
     pub fn range(&mut self) -> (Vec<u8>, Vec<u8>) {
-        let inserts = self.spec.has(Action::Insert)
-            || (self.spec.distribution == Distribution::Latest && self.spec.has(Action::Put));
-        let end = match inserts {
+        let end = match self.inserts() {
             // `:` sorts after every digit.
             true => [&self.key_buf[..self.prefix_bytes], b":"].concat(),
             false => self.key_at(1, 1),
         };
         (self.key_at(0, 1), end)
+    }
+
+    /// Whether it adds keys after those that it begins with.
+    fn inserts(&self) -> bool {
+        self.spec.has(Action::Insert)
+            || (self.spec.distribution == Distribution::Latest && self.spec.has(Action::Put))
+    }
+
+    /// The lowest of its keys in `range`.
+    pub fn first_key_in(&mut self, range: &KeyRange) -> Option<u64> {
+        let digits = u32::try_from(self.keys.key_size - self.prefix_bytes).unwrap_or(u32::MAX);
+        let end = if self.inserts() { 10_u64.saturating_pow(digits) } else { self.keys.keys };
+        let get = |key| Op { kind: OpKind::Get, key, missing: false };
+        let (mut low, mut high) = (0, end);
+        while low < high {
+            let middle = low.midpoint(high);
+            match *self.key(&get(middle)) < *range.start {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        (low < end && range.contains(self.key(&get(low)))).then_some(low)
+    }
+
+    /// Sets the first key of each region after the first one, in ascending order.
+    pub fn set_borders(&mut self, borders: Vec<u64>) {
+        self.borders = borders;
+    }
+
+    /// The position of the region that has `key`.
+    #[must_use]
+    pub fn region_of(&self, key: u64) -> usize {
+        self.borders.partition_point(|first| *first <= key)
+    }
+
+    /// Folds `key` into the region of `other`, because a batch cannot span regions.
+    fn beside(&self, other: u64, key: u64) -> u64 {
+        let region = self.region_of(other);
+        if self.region_of(key) == region {
+            return key;
+        }
+        let first = region.checked_sub(1).map_or(0, |before| self.borders[before]);
+        let end = self.borders.get(region).copied().unwrap_or(self.next_insert);
+        first + key % (end.min(self.next_insert).max(other + 1) - first)
     }
 
     /// The key at the position `part / parts` of all keys.
@@ -380,7 +426,8 @@ impl Workload {
         let mut key = op.key;
         for i in 0..self.spec.batch_keys {
             if i > 0 {
-                key = self.put_key();
+                let drawn = self.put_key();
+                key = self.beside(op.key, drawn);
             }
             let (key, value) = self.key_value(&Op { kind: OpKind::Put, key, missing: false });
             put(key, value);

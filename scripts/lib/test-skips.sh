@@ -15,7 +15,7 @@ CI_IGNORED_CLUSTER_HISTORY=(last_release::)
 # The filters of the tools' tests that .ci/run runs. These tests are not ignored.
 CI_SIM_LIB=(lifecycle:: sockets:: world::tests:: sick_node:: bandwidth:: logins::)
 CI_LOADGEN_LIB=(follow:: summary:: report:: etcd:: target::)
-CI_LOADGEN_PROGRAM=(etcd:: only_a_terminal ignored_endpoints)
+CI_LOADGEN_PROGRAM=(etcd:: regions:: only_a_terminal ignored_endpoints)
 
 # Appends the filters to the command, and runs it. Unlike cargo, it fails if one selects no test.
 run_tests() { # 'FILTER…' COMMAND…

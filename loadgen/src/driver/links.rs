@@ -22,7 +22,7 @@ impl<P: Protocol> Driver<P> {
             return;
         }
         let Some((leader, retry_after_ms)) = connection.leaving.take() else { return };
-        let endpoints = &self.options.endpoints;
+        let endpoints = &self.regions[i % self.regions.len()];
         let pause = connection.course.refused(
             endpoints,
             &mut self.names,
@@ -54,7 +54,7 @@ impl<P: Protocol> Driver<P> {
         connection.stream = None; // closing the descriptor also takes it out of epoll
         connection.connected = false;
         connection.leaving = None;
-        connection.course.broken(&self.options.endpoints);
+        connection.course.broken(&self.regions[i % self.regions.len()]);
         connection.paused_until = now + RECONNECT_NS;
         self.next_pause_end = self.next_pause_end.min(connection.paused_until);
         for slot in lost {
@@ -163,12 +163,13 @@ impl<P: Protocol> Driver<P> {
 /// Connects to the first endpoint that replies, starting with number `at`. Endpoints that did not
 /// reply to an earlier connection are tried last, because each may take the whole timeout.
 pub(super) fn connect_somewhere(
+    endpoints: &[SocketAddr],
     at: usize,
     options: &DriverOptions,
     silent: &mut BTreeSet<SocketAddr>,
 ) -> Result<(Course, std::net::TcpStream), String> {
-    let all = (at..).take(options.endpoints.len());
-    let mut courses: Vec<Course> = all.map(|at| Course::new(&options.endpoints, at)).collect();
+    let all = (at..).take(endpoints.len());
+    let mut courses: Vec<Course> = all.map(|at| Course::new(endpoints, at)).collect();
     courses.sort_by_key(|course| silent.contains(&course.endpoint));
     let mut causes = Vec::new();
     for course in courses {
@@ -215,7 +216,7 @@ mod tests {
         let gone = SocketAddr::from(([127, 0, 0, 1], 1));
         let mut silent = BTreeSet::from([back]);
         let mut connect = |endpoints: &[SocketAddr]| {
-            connect_somewhere(0, &options(endpoints), &mut silent).unwrap().0.endpoint
+            connect_somewhere(endpoints, 0, &options(endpoints), &mut silent).unwrap().0.endpoint
         };
         assert_eq!(connect(&[back, gone, alive]), alive);
         assert_eq!(connect(&[gone, back]), back, "when there is no other");
@@ -227,7 +228,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let options = options(&[listener.local_addr().unwrap()]);
         options.stop.store(true, Ordering::Relaxed);
-        let connected = connect_somewhere(0, &options, &mut BTreeSet::new());
+        let connected = connect_somewhere(&options.endpoints, 0, &options, &mut BTreeSet::new());
         assert_eq!(connected.unwrap_err(), "interrupted");
     }
 }

@@ -20,6 +20,8 @@
 //! - If a node replies that it is not the leader, its connection sends no further requests and
 //!   waits for the open replies. Then the driver reconnects to the leader that the node named
 //!   ([`crate::follow`]).
+//! - With several regions, each client has one connection to each, and sends an operation to the
+//!   region of its key. In a closed loop, its connections share its `pipeline`.
 //! - A refused or lost operation is an error and is not retried. The exception is a write of a
 //!   read-modify-write in a session ([`crate::sessions`]). It is retried on any connection, before
 //!   new operations, until it succeeds or its deadline passes.
@@ -39,7 +41,7 @@ use crate::follow::Names;
 use crate::stats::{ErrorKind, Recorder};
 use crate::status::{clear_progress, progress};
 use crate::target::{Decoded, Outcome, Protocol, Transport};
-use crate::workload::Workload;
+use crate::workload::{Op, Workload};
 use beachdb_client::ClientTls;
 pub use connection::MAX_SLOTS;
 use connection::{Connection, Slot};
@@ -106,12 +108,17 @@ pub struct Driver<P: Protocol> {
     options: DriverOptions,
     poll: Poll,
     timer: Timer,
+    /// The endpoints of each region. Connection `i` belongs to region `i % regions.len()`.
+    regions: Vec<Vec<SocketAddr>>,
     connections: Vec<Connection<P>>,
     scratch: Vec<u8>,
     /// Number of operations in progress.
     in_flight: usize,
-    /// Connections that had a free slot when they were added. Each is in the queue at most once.
-    ready: VecDeque<usize>,
+    /// For each region, the connections that had a free slot when they were added. Each is in the
+    /// queue at most once.
+    ready: Vec<VecDeque<usize>>,
+    /// An operation that was drawn, but whose region could not take it.
+    held: Option<Op>,
     /// Writes that failed and can be retried.
     again: VecDeque<Slot>,
     /// No connection's pause ends before this time.
@@ -127,7 +134,17 @@ pub struct Driver<P: Protocol> {
 impl<P: Protocol> Driver<P> {
     /// Opens all connections and waits until they are established. After a signal to end, it opens
     /// no further ones, and the next run ends immediately.
-    pub fn connect(protocol: P, mut options: DriverOptions) -> Result<Self, String> {
+    pub fn connect(protocol: P, options: DriverOptions) -> Result<Self, String> {
+        Self::connect_to_regions(protocol, options, &[])
+    }
+
+    /// The same, if the keys of the workload continue in `further` regions with these endpoints.
+    pub fn connect_to_regions(
+        protocol: P,
+        mut options: DriverOptions,
+        further: &[Vec<SocketAddr>],
+    ) -> Result<Self, String> {
+        let regions = [std::slice::from_ref(&options.endpoints), further].concat();
         options.tls = options.tls_for::<P::Transport>();
         let fail = |what: &str, e: io::Error| format!("{what}: {e}");
         let poll = Poll::new().map_err(|e| fail("epoll", e))?;
@@ -137,20 +154,22 @@ impl<P: Protocol> Driver<P> {
         let leader = options.endpoints.iter().position(|at| Some(*at) == protocol.leader());
         let mut connections = Vec::with_capacity(count);
         let mut silent = BTreeSet::new();
-        for i in 0..count {
+        for i in 0..count * regions.len() {
+            let (client, endpoints) = (i / regions.len(), &regions[i % regions.len()]);
             // Blocking connects, one after the other. So a full accept queue drops no connection,
             // and an unreachable server causes one clear error.
-            let connected = connect_somewhere(leader.unwrap_or(i), &options, &mut silent);
+            let connected =
+                connect_somewhere(endpoints, leader.unwrap_or(client), &options, &mut silent);
             if options.stop.load(Ordering::Relaxed) {
                 break;
             }
             let (course, stream) =
-                connected.map_err(|e| format!("connection {} of {count}: {e}", i + 1))?;
+                connected.map_err(|e| format!("connection {} of {count}: {e}", client + 1))?;
             stream.set_nonblocking(true).map_err(|e| fail("a socket", e))?;
             let tcp = TcpStream::from_std(stream);
 
             // The clients use the connections in turn.
-            let clients = (options.clients - i).div_ceil(count);
+            let clients = (options.clients - client).div_ceil(count);
             let mut connection = Connection::new(course, clients * options.pipeline, i);
             let attached = connection.attach(tcp, &protocol, options.tls.as_ref(), &poll, i);
             attached.map_err(|e| fail("a socket", e))?;
@@ -165,7 +184,9 @@ impl<P: Protocol> Driver<P> {
             connections,
             scratch: vec![0; READ_BYTES],
             in_flight: 0,
-            ready: VecDeque::new(),
+            ready: vec![VecDeque::new(); regions.len()],
+            regions,
+            held: None,
             again: VecDeque::new(),
             next_pause_end: u64::MAX,
             reconnects: 0,
@@ -217,6 +238,7 @@ impl<P: Protocol> Driver<P> {
         let mut events = Events::with_capacity(1024);
         let mut next_progress = run.begin + SECOND_NS;
         let mut last_progress = run.begin;
+        self.held = None;
         self.reopen_lost(run);
         (0..self.connections.len()).for_each(|i| self.offer(i));
         self.fill_all(run);
@@ -305,21 +327,27 @@ impl<P: Protocol> Driver<P> {
         }
     }
 
-    /// Closed loop: every free slot of connection `i` gets the next operation.
+    /// Closed loop: every free slot of the client of connection `i` gets the next operation. The
+    /// caller flushes connection `i`.
     fn fill(&mut self, run: &mut Run<'_>, i: usize) {
         self.send_again(run);
         // Read the clock again: the time since the last replies was spent on recording them, not on
         // the server.
         let now = clock::now();
-        let connection = &mut self.connections[i];
-        if !connection.takes_more(now) || now >= run.end {
+        let first = i - i % self.regions.len();
+        let own = first..(first + self.regions.len()).min(self.connections.len());
+        let connections = &mut self.connections[own.clone()];
+        if now >= run.end || !connections.iter().all(|connection| connection.takes_more(now)) {
             return;
         }
-        while !connection.free.is_empty() {
-            let Some(op) = run.next_op() else { return };
+        let used: usize = connections.iter().map(|it| it.slots.len() - it.free.len()).sum();
+        for _ in used..connections[0].slots.len() {
+            let Some(op) = run.next_op() else { break };
+            let connection = &mut connections[run.workload.region_of(op.key)];
             connection.send(&mut self.protocol, run.workload, op, now, now);
             self.in_flight += 1;
         }
+        own.filter(|other| *other != i).for_each(|other| self.flush(run, other));
     }
 
     /// Open loop: sends all requests that are due, as far as slots are free.
@@ -357,7 +385,9 @@ impl<P: Protocol> Driver<P> {
             if intended >= run.recorder.window_start() {
                 run.summary.max_lag_ns = run.summary.max_lag_ns.max(now - intended);
             }
-            let Some(i) = self.free_connection(now) else {
+            let op = self.held.take().unwrap_or_else(|| run.workload.next_op());
+            let Some(i) = self.free_connection(run.workload.region_of(op.key), now) else {
+                self.held = Some(op);
                 run.starved = true;
                 break;
             };
@@ -372,7 +402,6 @@ impl<P: Protocol> Driver<P> {
                 // this thread.
                 run.recorder.pacing_error(intended, run.overslept_until - intended);
             }
-            let op = run.workload.next_op();
             self.connections[i].send(&mut self.protocol, run.workload, op, intended, now);
             if touched.last() != Some(&i) {
                 touched.push(i);
@@ -394,18 +423,18 @@ impl<P: Protocol> Driver<P> {
     /// Marks connection `i` as ready for requests.
     fn offer(&mut self, i: usize) {
         if !std::mem::replace(&mut self.connections[i].is_ready, true) {
-            self.ready.push_back(i);
+            self.ready[i % self.regions.len()].push_back(i);
         }
     }
 
-    /// A connection for one request: the one with a free slot that became ready first.
-    fn free_connection(&mut self, now: u64) -> Option<usize> {
-        while let Some(i) = self.ready.pop_front() {
+    /// A connection to `region` for one request: the one with a free slot that became ready first.
+    fn free_connection(&mut self, region: usize, now: u64) -> Option<usize> {
+        while let Some(i) = self.ready[region].pop_front() {
             let connection = &mut self.connections[i];
             let takes_more = connection.takes_more(now);
             connection.is_ready = takes_more && connection.free.len() > 1;
             if connection.is_ready {
-                self.ready.push_back(i);
+                self.ready[region].push_back(i);
             }
             if takes_more && !connection.free.is_empty() {
                 return Some(i);
@@ -416,9 +445,10 @@ impl<P: Protocol> Driver<P> {
 
     /// Sends the writes that wait for a retry. They come before new operations.
     fn send_again(&mut self, run: &mut Run<'_>) {
-        while !self.again.is_empty() {
+        while let Some(slot) = self.again.front() {
             let now = clock::now();
-            let Some(i) = self.free_connection(now) else { return };
+            let region = run.workload.region_of(slot.op.key);
+            let Some(i) = self.free_connection(region, now) else { return };
             let slot = self.again.pop_front().expect("it is not empty");
             self.connections[i].send_again(&mut self.protocol, &slot, now);
             self.flush(run, i);

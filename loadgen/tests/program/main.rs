@@ -5,4 +5,5 @@ mod check;
 mod compare;
 mod etcd;
 mod outputs;
+mod regions;
 mod watch;
