@@ -73,6 +73,7 @@ fn run() -> i32 {
         Err(e) => return wrong(&e, &line),
     };
     warn(&Vec::from_iter(config.warnings().iter().map(|warning| line.reword(warning))));
+    server::keep_modes_of(&config.data_dir());
     if let Err(e) = etcd_dir::check_start(&OsDisk::new(), &config) {
         return code(Err(e));
     }
@@ -109,8 +110,11 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
         Command::Verify(args) => Some(&args.data_dir),
         _ => None,
     };
-    if let Some(Err(e)) = dir.map(|dir| etcd_dir::check(&disk, dir)) {
-        return code(Err(e));
+    if let Some(dir) = dir {
+        if let Err(e) = etcd_dir::check(&disk, dir) {
+            return code(Err(e));
+        }
+        server::keep_modes_of(dir);
     }
     match command {
         Command::Rejoin(args) => {
