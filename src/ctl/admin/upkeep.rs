@@ -81,8 +81,24 @@ fn checkpoint_here(
 
     // A linearizable read makes the node apply all acknowledged writes. It has its own client,
     // because it may be sent on to the leader.
-    let reader = session.connect(client.endpoint());
-    let acknowledged = reader.and_then(|mut reader| reader.txn().commit()).map(|read| read.seq.0);
+    let mut acknowledged = 0;
+    if !args.stale {
+        let read = session.connect(client.endpoint()).and_then(|mut reader| {
+            // Otherwise, a further region sends the transaction to region 1.
+            if reader.server().is_some_and(|hello| hello.region().is_some()) {
+                reader.regions()?;
+            }
+            reader.txn().commit()
+        });
+        let not_current = |error| {
+            Failure::NotServed(format!(
+                "{} cannot confirm that it has all acknowledged writes: {error}; add --stale to \
+                 use its data anyway",
+                client.endpoint()
+            ))
+        };
+        acknowledged = read.map_err(not_current)?.seq.0;
+    }
 
     let request = AdminRequest::Checkpoint { dir };
     let index = client.with_timeout(args.wait.max(timeout), |client| client.admin(&request))?;
@@ -101,10 +117,10 @@ fn checkpoint_here(
     let dir = checkpoint.map_or(dir, |checkpoint| &checkpoint.dir);
     let node = or_dash(status.node);
     let last_seq = checkpoint.and_then(|checkpoint| checkpoint.last_seq);
-    if !acknowledged.is_ok_and(|acknowledged| Some(acknowledged) <= last_seq) {
-        eprintln!(
-            "beachctl: warning: this checkpoint may lack acknowledged writes, because node {node} could not confirm that it is current"
-        );
+    if last_seq.is_some_and(|last_seq| last_seq < acknowledged) {
+        return Err(Failure::NotServed(format!(
+            "node {node} lags, so {dir} lacks acknowledged writes. Delete it, and use another node"
+        )));
     }
     let seq = json!(last_seq);
     let text = format!(

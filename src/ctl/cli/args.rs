@@ -916,6 +916,9 @@ pub struct Checkpoint {
     /// It must not exist
     #[arg(value_name = "DIR")]
     pub dir: String,
+    /// Use the node's data even if it may lack acknowledged writes, as without a majority
+    #[arg(long)]
+    pub stale: bool,
     /// How long to wait for the checkpoint
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
     pub wait: Duration,

@@ -329,16 +329,15 @@ fn restored_regions_refuse_a_list() {
 
 /// Guarantee: B1
 #[test]
-#[ignore = "long"]
-fn checkpoint_without_a_majority_warns() {
+fn checkpoint_without_a_majority_needs_a_flag() {
     let mut hosts = super::three();
     for host in &hosts {
         let current = host.ctl("checkpoint current");
         assert_eq!((current.code, &current.stderr[..]), (Some(0), ""));
     }
     hosts[1..].iter_mut().for_each(Host::kill);
-    let alone = hosts[0].ctl("--timeout 2s checkpoint alone");
-    assert!(alone.code == Some(0) && alone.stderr.contains("may lack acknowledged"), "{alone:?}");
+    hosts[0].ctl("--timeout 2s checkpoint alone").fails(3, "--stale");
+    hosts[0].ctl("checkpoint alone --stale").ok();
 }
 
 /// Guarantee: B3
