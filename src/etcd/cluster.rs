@@ -62,7 +62,8 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
 /// the response, so the call waits for the end of the compaction.
 ///
 /// The compaction may take longer than the client waits. It does not depend on the call, and the
-/// node serves meanwhile, so the call succeeds shortly before its timeout.
+/// node serves meanwhile, so the call succeeds shortly before its timeout. It fails if the
+/// compaction does not continue.
 pub(crate) async fn defragment(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
     let until = call.ends_at.map_or(Nanos::MAX, |at| {
         let timeout_ns = at.since(call.now());
@@ -70,12 +71,16 @@ pub(crate) async fn defragment(call: &Call, _: Empty) -> Result<HeaderResponse, 
     });
     call.ask(Ask::Admin(AdminRequest::Compact { start: b"", end: b"" })).await?;
 
-    // The compaction has begun, so a node that is too busy to describe it is asked again. A node
-    // that is about to stop must not wait.
-    let is_over = |stats| matches!(stats, Ok(Description::Stats { is_compacting: false, .. }));
-    while call.now() < until && !call.shared().is_winding_down {
-        if is_over(call.as_server().describe(Subject::Stats).await) {
-            break;
+    // The compaction has begun, so a node that is too busy to describe it is asked again.
+    while call.now() < until {
+        match call.as_server().describe(Subject::Stats).await {
+            Ok(Description::Stats { is_compacting: false, .. }) => break,
+            Ok(Description::Stats { is_stuck: true, .. }) => {
+                let message = "the compaction has failed, or waits for disk space; see the log";
+                return Err(Status::own(Code::FailedPrecondition, message));
+            }
+            _ if call.shared().is_winding_down => return Err(Status::STOPPED),
+            _ => {}
         }
         call.sleep_until(until.min(call.now().plus(POLL_NS))).await;
     }

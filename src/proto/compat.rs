@@ -89,6 +89,7 @@ fn description(response: &Response) -> Option<Description> {
                 table_bytes: stats.engine.table_bytes.unwrap_or(0),
                 room_bytes: None,
                 is_compacting: false,
+                is_stuck: false,
             }
         }
         _ => return None,

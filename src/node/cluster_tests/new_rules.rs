@@ -36,6 +36,7 @@ fn put_if_version(version: u64) -> Txn {
     Txn { compares: vec![compare], then_ops: vec![TxnOp::put(*b"k", *b"t")], else_ops: Vec::new() }
 }
 
+/// Guarantee: A7
 #[test]
 fn no_version_compare_passes_after_a_plain_put() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
@@ -103,6 +104,7 @@ fn range_of_1_000_keys_is_small() {
     }
 }
 
+/// Guarantee: X1
 #[test]
 fn small_delete_succeeds_over_unreadable_tables() {
     let (mut cluster, node) = Cluster::with_leader(1, tiny);

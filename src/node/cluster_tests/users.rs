@@ -608,7 +608,7 @@ fn whatever_breaks_no_stranger_gets_in_and_nobody_who_was_shut_out() {
     }
 }
 
-/// Guarantee: U1
+/// Guarantee: U2
 #[test]
 fn new_member_serves_no_state_from_before_its_addition() {
     let (mut cluster, leader) = Cluster::with_leader(1, |_| {});

@@ -20,15 +20,14 @@ pub(super) fn of(replica: &Replica, subject: Subject) -> Description {
         Subject::Stats => {
             let engine = replica.machine().engine_stats();
             let table_bytes = engine.as_ref().map_or(0, |engine| engine.table_bytes);
-            let is_compacting = engine.is_some_and(|engine| {
+            let is_compacting = engine.as_ref().is_some_and(|engine| engine.compaction_asked_for);
+            let is_stuck = engine.is_some_and(|engine| {
                 let states = [engine.flush_state, engine.compaction_state];
-                let is_stuck =
-                    states.iter().any(|it| matches!(*it, "waiting for space" | "failed"));
-                engine.compaction_asked_for && !is_stuck
+                states.iter().any(|it| matches!(*it, "waiting for space" | "failed"))
             });
             let reserve = replica.config().reserve_bytes;
             let room_bytes = replica.space.free_bytes().map(|free| free.saturating_sub(reserve));
-            Description::Stats { table_bytes, room_bytes, is_compacting }
+            Description::Stats { table_bytes, room_bytes, is_compacting, is_stuck }
         }
         Subject::Members => {
             let roster = replica.rows().roster().entries().map(|(node, entry)| RosterLine {

@@ -33,8 +33,10 @@ pub enum Description {
         table_bytes: u64,
         /// The free disk space beyond the reserve, if it was measured.
         room_bytes: Option<u64>,
-        /// A requested compaction has not ended, and can make progress.
+        /// A requested compaction has not ended.
         is_compacting: bool,
+        /// A flush or a compaction has failed, or lacks disk space.
+        is_stuck: bool,
     },
     Members(MemberList),
     Users(UserList),
