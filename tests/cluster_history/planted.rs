@@ -191,7 +191,12 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         }
         Bug::CutLogOpens => "these rounds cut no log short",
         Bug::LeaseAfterTransfer | Bug::FailoverIgnoresLease => "these rounds do not read by lease",
-        Bug::WrongBeforeApplied | Bug::UserOfPreviousCall | Bug::StaleReadsLookNew => {
+        Bug::PutResetsVersion => "these clients compare no versions",
+        Bug::SmallDeleteCostsHistory => "it costs history, which these clients do not read",
+        Bug::WrongBeforeApplied
+        | Bug::UserOfPreviousCall
+        | Bug::StaleReadsLookNew
+        | Bug::NewMemberServesEarly => {
             "these clients do not log in, and do not use the age of stale reads"
         }
         Bug::HorizonIsFloor
@@ -203,7 +208,10 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::RowTakesRevision | Bug::HistoryBeginsLate => {
             "these clients do not count revisions, and watch only from the present"
         }
-        Bug::RenewalAckedEarly | Bug::LeaseEndsByOwnClock | Bug::LeaseEndDeletesMovedKey => {
+        Bug::RenewalAckedEarly
+        | Bug::LeaseEndsByOwnClock
+        | Bug::LeaseEndDeletesMovedKey
+        | Bug::FullLeaderRefusesRenewals => {
             "the clients of these rounds hold no leases"
         }
         Bug::SharedRangeDeleteLost => "these clients delete too few keys for a range delete",
@@ -214,7 +222,10 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         _ if beach_sim::lifecycle::BUGS.contains(&bug) => {
             "these rounds have no operator, no crowd of misbehaving clients, and no program with the library"
         }
-        Bug::HeaderHasLastRevision | Bug::LockSkipsQueue => {
+        Bug::HeaderHasLastRevision
+        | Bug::LockSkipsQueue
+        | Bug::EtcdReadCutsBatch
+        | Bug::AbsentKeyHasEvent => {
             "the clients of these rounds do not use etcd's API"
         }
         Bug::ProposalOfOldTerm => {

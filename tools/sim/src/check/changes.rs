@@ -13,7 +13,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::txn::{Txn, TxnOp};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The model's changes, with which the replies to watches are compared.
 #[derive(Debug, Default)]
@@ -29,6 +29,8 @@ pub struct ChangeLog {
     pub has_timeline: bool,
     /// The first number of each recorded batch, by its last number.
     batches: BTreeMap<SequenceNumber, SequenceNumber>,
+    /// The numbers of the range deletes that became tombstones.
+    small_ranges: BTreeSet<SequenceNumber>,
 }
 
 /// A range of keys; an empty `end` is past the last one.
@@ -44,6 +46,16 @@ impl ChangeLog {
     /// The next change.
     pub fn push(&mut self, change: Change) {
         self.changes.push(change);
+    }
+
+    /// A small range with these keys was deleted.
+    pub fn push_tombstones(&mut self, keys: Vec<Bytes>, seq: SequenceNumber) {
+        self.small_ranges.insert(seq);
+        self.changes.extend(keys.into_iter().map(|key| Change {
+            seq,
+            key,
+            kind: ChangeKind::Delete,
+        }));
     }
 
     /// The operations of one batch have got these numbers.
@@ -65,15 +77,16 @@ impl ChangeLog {
     /// The same transaction, whose reads name these states.
     #[must_use]
     pub fn rounded(&self, txn: &Txn) -> Txn {
-        let mut txn = txn.clone();
-        for op in txn.then_ops.iter_mut().chain(&mut txn.else_ops) {
-            match op {
-                TxnOp::Read { snapshot, .. } => *snapshot = self.state_at(*snapshot),
-                TxnOp::Txn(inner) => *inner = self.rounded(inner),
-                _ => {}
-            }
-        }
-        txn
+        with_snapshots(txn, &|seq| self.state_at(seq))
+    }
+
+    /// The same for etcd's API, whose reads see the whole batch of their revision.
+    #[must_use]
+    pub fn rounded_up(&self, txn: &Txn) -> Txn {
+        with_snapshots(txn, &|seq| match self.batches.range(seq..).next() {
+            Some((last, first)) if *first <= seq => *last,
+            _ => seq,
+        })
     }
 
     /// Every node has the history from this number on.
@@ -113,6 +126,7 @@ impl ChangeLog {
     /// Forgets the changes before `oldest`.
     pub fn prune(&mut self, oldest: SequenceNumber) {
         self.oldest = oldest;
+        self.small_ranges = self.small_ranges.split_off(&oldest);
         self.changes.drain(..self.changes.partition_point(|change| change.seq < oldest));
     }
 
@@ -153,6 +167,7 @@ impl ChangeLog {
 
     /// The model deletes the keys of a transaction one by one. A range delete of a transaction
     /// must therefore stand for all changes of its number in its range, and these must be deletes.
+    /// So must that of a replica which could not read a small range.
     fn key_by_key(&self, change: &Change) -> Vec<Change> {
         let ChangeKind::DeleteRange { end } = &change.kind else { return vec![change.clone()] };
         let same = self.since(change.seq).iter().take_while(|other| other.seq == change.seq);
@@ -160,7 +175,11 @@ impl ChangeLog {
         let inside: Vec<_> = same.clone().filter_map(|other| part(other, &range)).collect();
         let is_delete = |other: &Change| other.kind == ChangeKind::Delete;
         let is_of_txn = same.clone().any(is_delete) && inside.iter().all(is_delete);
-        if is_of_txn { inside } else { vec![change.clone()] }
+        if is_of_txn || self.small_ranges.contains(&change.seq) {
+            inside
+        } else {
+            vec![change.clone()]
+        }
     }
 
     /// A node refused to show the state, or the changes, as of `seq`, because they are too old.
@@ -174,6 +193,19 @@ impl ChangeLog {
             _ => Ok(()),
         }
     }
+}
+
+/// A copy of `txn` whose reads have other snapshots.
+fn with_snapshots(txn: &Txn, round: &dyn Fn(SequenceNumber) -> SequenceNumber) -> Txn {
+    let mut txn = txn.clone();
+    for op in txn.then_ops.iter_mut().chain(&mut txn.else_ops) {
+        match op {
+            TxnOp::Read { snapshot, .. } => *snapshot = round(*snapshot),
+            TxnOp::Txn(inner) => *inner = with_snapshots(inner, round),
+            _ => {}
+        }
+    }
+    txn
 }
 
 /// The part of a change that is in the range.

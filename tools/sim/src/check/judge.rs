@@ -26,6 +26,7 @@
 //!   entry of its own term are committed.
 //! - *Apply*: an applied entry is committed, even after a restart, and durable on the same node.
 //! - *Bounds*: the uncommitted bytes and the messages of one step stay within their limits.
+//! - *New member*: a stale read shows no state from before the entry that added its node.
 //! - *Lone voter*: a leader that is the only voter lets no read wait for other nodes.
 //!
 //! # Rules checked in other modules
@@ -48,7 +49,8 @@
 //! - [`super::confirmed`]: a read is answered only if a majority replied in one term after the read
 //!   arrived, or a read lease holds.
 //! - [`super::formation`]: a cluster is formed once, and a replica belongs to one cluster.
-//! - [`super::space`]: a node with a full disk accepts only deletes.
+//! - [`super::space`]: a node with a full disk accepts only deletes and renewals.
+//! - [`super::tombstones`]: a healthy leader marks each range delete.
 //! - [`super::rest`]: a node without work sleeps.
 //! - [`super::fresh`]: the reported age of a stale read and the refusal of a token are accurate.
 
@@ -60,6 +62,7 @@ use super::hung_disk::HungDisk;
 use super::marks;
 use super::rest::Rest;
 use super::space::Space;
+use super::tombstones::Tombstones;
 use crate::hooks::{Marks, Setup, SimNode, Step, StopKind, Verdict, broken};
 use crate::shape::Begin;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
@@ -134,6 +137,7 @@ pub struct Judge {
     content: content::Sampler,
     begin: Begin,
     space: Space,
+    tombstones: Tombstones,
     rest: Rest,
     hung_disk: HungDisk,
     fresh: Fresh,
@@ -159,6 +163,7 @@ impl Judge {
             content: content::Sampler::new(setup.seed),
             begin: setup.begin,
             space: Space::new(setup.nodes),
+            tombstones: Tombstones::new(setup.nodes),
             rest: Rest::new(setup.nodes),
             hung_disk: HungDisk::new(setup.nodes),
             fresh: Fresh::new(setup.nodes),
@@ -715,6 +720,28 @@ impl Judge {
         Ok(())
     }
 
+    /// Checks that a stale read of the state after `applied` comes from a member of that time. An
+    /// earlier state may lack the users and rights that were in force when the node was added.
+    fn check_was_added(&self, step: &Step<'_>, applied: LogIndex) -> Verdict {
+        let model = &self.history.borrow().model;
+        let mut committed = self
+            .memberships
+            .iter()
+            .filter(|((at, term), _)| model.term_at(*at).is_some_and(|known| known.0 == *term))
+            .map(|((at, _), members)| (*at, members.replica(step.replica).is_some()));
+        let is_founder = committed.next().is_none_or(|(_, is_listed)| is_listed);
+        match committed.find(|(_, is_listed)| *is_listed) {
+            Some((added, _)) if !is_founder && applied < added => {
+                let what = format!(
+                    "{} served a stale read after entry {applied}, but only entry {added} adds it",
+                    step.replica
+                );
+                broken("new-members-wait-for-their-entry", what)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks one action of a step: a message to a peer, an observed event, or a reply to a client.
     fn check_effect(&mut self, step: &Step<'_>, effect: &Action) -> Verdict {
         match effect {
@@ -731,6 +758,9 @@ impl Judge {
             } => {
                 let known = Known::of(&self.memberships, &self.history.borrow().model);
                 self.reads.check(step, *origin, &self.leaders, known)
+            }
+            Action::Reply { response: Response::Stale { staleness, .. }, .. } => {
+                self.check_was_added(step, staleness.applied_index)
             }
             Action::Reply { response: Response::Written { index, .. }, .. } => {
                 let applied = step.node.applied();
@@ -836,6 +866,7 @@ impl Judge {
         // Run the checks of the other modules.
         self.marks.after_step(step);
         self.space.after_step(step, &mut self.marks)?;
+        self.tombstones.after_step(step, &self.history.borrow().model)?;
         self.rest.after_step(step)?;
         let node = step.node;
         self.hung_disk.after_step(step)?;

@@ -200,6 +200,8 @@ pub const ROOM_AGAIN: &str = "engine writable again";
 /// A node that takes no puts for lack of space began a session, in which a client may have to
 /// delete. As rare.
 pub const SESSION_WITHOUT_SPACE: &str = "session begun by a node without space";
+/// A leader without space has renewed a lease.
+pub const RENEWED_WITHOUT_SPACE: &str = "lease renewed by a leader without space";
 /// One of two voters was removed. As rare: few clusters have two.
 pub const ALONE: &str = "last other voter removed";
 /// The oldest token of a fleet was accepted after all its logins. Few runs have a fleet.

@@ -34,6 +34,7 @@ pub mod rest;
 pub(crate) mod rules;
 pub mod sessions;
 pub mod space;
+pub mod tombstones;
 pub mod txn_source;
 pub mod txns;
 pub mod users;

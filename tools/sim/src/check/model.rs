@@ -15,7 +15,7 @@ use super::sessions::Sessions;
 use super::txns::{Before, Execution, KeyChanges, change_of};
 use super::versions::{Value, Versions};
 use crate::hooks::{Verdict, Violation, broken};
-use beachdb_base::batch::{BatchRef, Op, WriteBatch};
+use beachdb_base::batch::{BatchRef, Op, WriteBatch, with_tombstones};
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::conditions::first_failed;
 use beachdb_base::hash::key_hash;
@@ -30,6 +30,8 @@ use std::convert::Infallible;
 
 /// Sequence numbers of history kept behind the newest; a reply about older ones is not compared.
 const KEPT_SEQUENCE_NUMBERS: u64 = 50_000;
+/// A marked range of at most this many keys gets tombstones.
+const SMALL_RANGE_KEYS: usize = 1_000;
 /// Old versions are dropped after this many entries.
 const PRUNE_EVERY: u64 = 10_000;
 
@@ -39,6 +41,8 @@ struct Committed {
     term: Term,
     /// Of the payload; `None` while no replica that knew it was asked.
     payload: Option<u64>,
+    /// Of the payload as its client sent it, without the leader's mark; 0 until it is applied.
+    sent: u64,
     /// The first term in which a node considered it committed.
     in_term: Term,
     by: ReplicaId,
@@ -68,6 +72,8 @@ pub struct Model {
     /// Each later sequence number belongs to a change of keys. This is 1 after a creation. A first
     /// leader that has not met every member writes none, and the numbering then switches later.
     pub dense_after: Option<SequenceNumber>,
+    /// The entry since which plain puts have new versions, and range deletes may be marked.
+    pub rules_since: Option<LogIndex>,
     /// Older states are not compared any more.
     oldest: SequenceNumber,
     /// Where each session's write was applied.
@@ -114,6 +120,9 @@ impl WriteId {
                         *user = None;
                     }
                     key_hash(beachdb_base::batch::WriteBatch::lease(&change).as_bytes())
+                }
+                None if batch.wants_tombstones() => {
+                    key_hash(&with_tombstones(&Bytes::copy_from_slice(batch.as_bytes()), false))
                 }
                 None => key_hash(batch.as_bytes()),
             }),
@@ -177,6 +186,7 @@ impl Model {
         let entry = self.log.entry(index).or_insert(Committed {
             term,
             payload,
+            sent: 0,
             in_term,
             by,
             applied: None,
@@ -244,6 +254,11 @@ impl Model {
             .filter(|op| matches!(op, Op::Put { .. } | Op::Delete { .. } | Op::DeleteRange { .. }))
             .collect();
         let id = WriteId::of(batch);
+        let sent = key_hash(&with_tombstones(payload, false));
+        self.log.entry(index).and_modify(|entry| entry.sent = sent);
+        if batch.rules() != 0 {
+            self.rules_since.get_or_insert(index);
+        }
         let by_the_rules = self.rules.check(index, batch, outcome);
         self.check_conditions(index, &batch, outcome)?;
         if let EntryOutcome::Written { last_seq, .. } = outcome
@@ -308,7 +323,7 @@ impl Model {
                 }
                 self.changes.add_batch(first_seq, last_seq);
                 for (op, seq) in user.iter().zip(first_seq.0..) {
-                    self.set(op, payload, SequenceNumber(seq));
+                    self.set(op, payload, SequenceNumber(seq), batch.wants_tombstones());
                 }
                 self.last_seq = last_seq;
                 self.prune(index);
@@ -377,11 +392,12 @@ impl Model {
         }
     }
 
-    fn set(&mut self, op: &Op<'_>, payload: &Bytes, seq: SequenceNumber) {
+    fn set(&mut self, op: &Op<'_>, payload: &Bytes, seq: SequenceNumber, is_marked: bool) {
         let copy = Bytes::copy_from_slice;
         let (key, kind) = match *op {
             Op::Put { key, value } => {
-                let value = Value::first(payload.slice_ref(value), seq);
+                let version = if self.rules_since.is_some() { seq.0 } else { 1 };
+                let value = Value { version, ..Value::first(payload.slice_ref(value), seq) };
                 self.keys.set(copy(key), seq, Some(value.clone()));
                 return self.changes.push(change_of(&copy(key), Some(&value), seq));
             }
@@ -390,7 +406,12 @@ impl Model {
                 (key, ChangeKind::Delete)
             }
             Op::DeleteRange { start, end } => {
+                let found = self.keys.range(start, Some(end).filter(|end| !end.is_empty()), seq);
+                let keys: Vec<Bytes> = found.map(|(key, ..)| key.clone()).collect();
                 self.keys.delete_range(start, end, seq);
+                if is_marked && keys.len() <= SMALL_RANGE_KEYS {
+                    return self.changes.push_tombstones(keys, seq);
+                }
                 (start, ChangeKind::DeleteRange { end: copy(end) })
             }
             _ => return,
@@ -534,7 +555,7 @@ impl Model {
                 )
             }
             (Some((EntryOutcome::Written { .. }, _)), WriteId::Payload(hash))
-                if entry.payload == Some(hash) =>
+                if entry.sent == hash =>
             {
                 Ok(())
             }
@@ -555,7 +576,7 @@ impl Model {
         let applied = self.log.get(&at.index).and_then(|entry| entry.applied);
         let is_its_own = match id {
             WriteId::Payload(hash) => {
-                self.log.get(&at.index).is_some_and(|entry| entry.payload == Some(hash))
+                self.log.get(&at.index).is_some_and(|entry| entry.sent == hash)
             }
             WriteId::Session(client, sequence) => {
                 self.sessions.get(&(client, sequence)) == Some(&at.index)

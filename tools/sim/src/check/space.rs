@@ -2,7 +2,8 @@
 //! (pitfall 44).
 //!
 //! It refuses writes that need space, but serves reads, and also deletes, for which it has a
-//! reserve. So every write that a leader accepts in this state must only delete. A follower may
+//! reserve. A leader also renews leases, while most of the reserve is free. Every other write that
+//! it accepts in this state must only delete. A follower may
 //! still forward puts. Later the node accepts all writes again, without a restart. These replies
 //! are checked like all others, and marks show that they happen.
 
@@ -12,7 +13,7 @@ use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_node::{Action, Observed, Origin};
-use beachdb_proto::Response;
+use beachdb_proto::{ErrorCode, Opcode, Response};
 use std::collections::BTreeMap;
 
 /// Requests that are remembered of a node; those of lost connections are dropped gradually.
@@ -59,7 +60,7 @@ impl Space {
             }
         }
         for effect in step.effects {
-            let Action::Reply { origin, response, .. } = effect else { continue };
+            let Action::Reply { origin, opcode, response, .. } = effect else { continue };
             let has_led = slot.let_in.remove(origin);
             let let_in = has_led.is_some();
             match response {
@@ -67,6 +68,14 @@ impl Space {
                     if let_in && slot.has_none =>
                 {
                     marks.hit(marks::READ_WITHOUT_SPACE);
+                }
+                Response::Error(error)
+                    if (*opcode, error.code) == (Opcode::LeaseRenew, ErrorCode::NoSpace) =>
+                {
+                    check_refused_renewal(step, &error.message)?;
+                }
+                Response::Leases(_) if *opcode == Opcode::LeaseRenew && has_led == Some(true) => {
+                    marks.hit(marks::RENEWED_WITHOUT_SPACE);
                 }
                 Response::Registered(_) if let_in => marks.hit(marks::SESSION_WITHOUT_SPACE),
                 Response::Written { index, .. } if has_led == Some(true) => {
@@ -81,6 +90,19 @@ impl Space {
         }
         Ok(())
     }
+}
+
+/// A leader may refuse a renewal only if it cannot write, or has used a part of its reserve.
+fn check_refused_renewal(step: &Step<'_>, message: &str) -> Verdict {
+    let node = step.node;
+    let free = node.status(step.local).disk_free_bytes.unwrap_or_default();
+    let can_write = message.contains("bytes are free on the disk")
+        && node.machine().engine().read_only_reason().is_none();
+    if !can_write || free < node.config().reserve_bytes / 4 * 3 {
+        return Ok(());
+    }
+    let what = format!("{} refused a renewal with {free} free bytes: {message}", step.replica);
+    Err(Violation::new("full-leaders-renew-leases", what))
 }
 
 /// The entry at `index`, if it was applied in this step: a retry is answered with that of the first

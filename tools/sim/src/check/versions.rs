@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 pub struct Value {
     /// The value.
     pub bytes: Bytes,
-    /// The number of puts since the key was last deleted, as far as transactions made them.
+    /// Each put of a transaction adds 1. A plain put sets it to its sequence number, or to 1 before
+    /// the rules have begun.
     pub version: u64,
-    /// The sequence number of the first of these puts.
+    /// The sequence number of the last put that was plain, or that found no key.
     pub created: SequenceNumber,
     /// The lease of the last put; 0 = none.
     pub lease: LeaseId,
@@ -26,7 +27,7 @@ pub struct Versions {
 }
 
 impl Value {
-    /// What a plain put sets.
+    /// What a transaction sets in a key that did not exist.
     #[must_use]
     pub const fn first(bytes: Bytes, seq: SequenceNumber) -> Self {
         Self { bytes, version: 1, created: seq, lease: LeaseId::ZERO }

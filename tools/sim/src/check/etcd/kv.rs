@@ -119,15 +119,14 @@ impl KvCall {
         check_dense(&result, history)?;
         let first = self.request.success.first().and_then(|op| op.request_range.as_ref());
         let (call, floor) = self.began;
+        let txn = &history.model.changes.rounded_up(&self.txn);
         match self.write {
-            Some(write) => {
-                wrote_txn(history, self.operation, (write, floor), &self.txn, &result, call)
-            }
+            Some(write) => wrote_txn(history, self.operation, (write, floor), txn, &result, call),
             // It may show any earlier state.
             None if first.is_some_and(|range| range.serializable) => {
-                history.model.check_txn(None, &self.txn, &result)?;
+                history.model.check_txn(None, txn, &result)?;
             }
-            None => read_txn(history, self.began, &self.txn, &result),
+            None => read_txn(history, self.began, txn, &result),
         }
         history
             .marks

@@ -178,9 +178,13 @@ impl Watch {
         }
         let mut found = found.iter().peekable();
         for (seq, event) in self.expected(from, through, model) {
-            // BeachDB's own DELETE of a missing key may cause an event.
+            // A native delete of a missing key has no event, unless the state before it is gone.
             let is_optional = event.kind == DELETE && event.prev_kv.is_none();
-            let may_lack = !self.request.prev_kv || Some(seq) <= model.changes.kept_from();
+            let is_oldest = Some(seq) <= model.changes.kept_from();
+            if is_optional && !is_oldest {
+                continue;
+            }
+            let may_lack = !self.request.prev_kv || is_oldest;
             let fits = |found: &&Event| {
                 let previous = event.prev_kv.as_ref().filter(|_| self.request.prev_kv);
                 (found.kind, &found.kv) == (event.kind, &event.kv)

@@ -139,15 +139,16 @@ pub fn check_writes(rules: &mut LifecycleRules) -> Verdict {
         for (uid, cluster) in clusters.iter() {
             let history = cluster.history();
             let model = &history.borrow().model;
-            if let Some((_, value)) = model.keys().at(write.key.as_bytes(), SequenceNumber::MAX) {
+            if let Some((seq, value)) = model.keys().at(write.key.as_bytes(), SequenceNumber::MAX) {
+                let is_updated = value.created < seq;
                 // A recovery creates the key of an uncommitted write again, and then updates it.
                 let before = value.created.prev();
                 let is_renumbered = model.keys().at(write.key.as_bytes(), before).is_some()
                     || !model.known(before, "a creation")?;
-                if value.version > 1 && !is_renumbered {
+                if is_updated && !is_renumbered {
                     return broken("writes-apply-once", format!("{write:?} has led to {value:?}"));
                 }
-                programs.marks.add(RENUMBERED, (value.version > 1).into());
+                programs.marks.add(RENUMBERED, is_updated.into());
                 families.insert(clusters.family(uid));
             }
         }
