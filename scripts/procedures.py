@@ -68,9 +68,9 @@ RULES_NOT_RUN = {
     "not_ready": "its command shows the journal, which the stand-in for systemd lacks",
 }
 
-# The upgrade is first, because the nodes begin with the archive OLD.
+# The downgrade and the upgrade are first, because the nodes begin with the archive OLD.
 PROCEDURES: list[Procedure] = [
-    upgrading.upgrade, upgrading.downgrade, operations.everyday_commands, operations.nightly_backup, security.renew_certificates, security.revoke_certificate,
+    upgrading.downgrade, upgrading.upgrade, operations.everyday_commands, operations.nightly_backup, security.renew_certificates, security.revoke_certificate,
     security.replace_ca, operations.replace_disk, operations.lost_directory, operations.second_cluster, recovery.damaged_data, recovery.cut_log,
     operations.add_and_remove, security.refused_clients, upgrading.add_user_again, operations.alarm, security.regain_access, recovery.recover_keys,
     recovery.restore_one_node, recovery.fixed_jump, recovery.restore_three_nodes, recovery.restore_without_third_node, recovery.restored_twice,
@@ -82,17 +82,15 @@ SLOW_PROCEDURES: list[Procedure] = [
     recovery.all_nodes_restored, recovery.list_at_first_start, recovery.lost_identity, recovery.restore_with_lead, upgrading.downgrade_by_restore,
     moving.operate_under_etcds_flags,
 ]
-# Only the slow procedures run these blocks, and the commands of these rules.
-SLOW_BLOCKS = [(MOVING["Move back"], "auth enable", "slow")]
+# Only the slow procedures run the commands of these rules.
 SLOW_RULES = {"clusters", "cut_link", "no_leader", "replica_differs"}
-WITH_OLD_BIN: list[Procedure] = [upgrading.upgrade, upgrading.downgrade, upgrading.downgrade_by_restore]
+WITH_OLD_BIN: list[Procedure] = [upgrading.downgrade, upgrading.downgrade_by_restore]
 
 
-def check_all_blocks_ran(has_slow: bool) -> None:
-    excuses = NOT_RUN if has_slow else NOT_RUN + SLOW_BLOCKS
+def check_all_blocks_ran() -> None:
     for page in [SECURE, INSTALL, RECOVERY, OPERATIONS, TROUBLESHOOTING, SECURITY, UPGRADING, OLDER_UPGRADES, MOVING]:
         for block in page.blocks_not_taken():
-            is_excused = any(block in section.blocks and words in block.code for section, words, _ in excuses)
+            is_excused = any(block in section.blocks and words in block.code for section, words, _ in NOT_RUN)
             check(is_excused, f"no procedure runs this block of docs/{block.page}, and NOT_RUN lacks it:\n{block.code}")
 
 

@@ -193,6 +193,7 @@ def lose_majority(etcd: EtcdCluster) -> None:
 
 
 def move_back(etcd: EtcdCluster) -> None:
+    etcd.run(replace(MOVING["Move back"].block("user passwd"), {"passwd root": "passwd root --interactive=false <<< sand"}))
     etcd.save_snapshot("Move back")
     etcd.stop(*etcd.nodes)
     etcd.restore_on_each(MOVING["Move back"].block("mv DIR"))
@@ -232,8 +233,7 @@ def operate_under_etcds_flags(cluster: Cluster) -> None:
         check(member_id() == old_id, "the replacement has a different id")
         etcd.check_health()
 
-        # etcd cannot use a password that was set in BeachDB.
+        # etcd can use a password that was set in BeachDB.
         etcd.run("echo shell | etcdctl user passwd root --interactive=false")
         move_back(etcd)
-        etcd.run(replace(MOVING["Move back"].block("auth enable"), {"passwd root": "passwd root --interactive=false <<< sand"}))
         etcd.check_health()

@@ -31,20 +31,26 @@ def check_programs(cluster: Cluster, version: str) -> None:
         node.must('test "/proc/$(cat /run/beachd.service.pid)/exe" -ef /usr/local/bin/beachd')
 
 
-def upgrade(cluster: Cluster) -> None:
+def upgrade_nodes(cluster: Cluster, nodes: list[Node]) -> None:
     cluster.admin.must("rm -f before-upgrade.backup")
     cluster.admin.must(UPGRADE.block("beachctl backup"))
-    for node in cluster.nodes:
+    for node in nodes:
         deliver_archive(node, "NEW")
         node.must(UPGRADE.block("tar -xf"))
         node.must(UPGRADE.block("readyz"))
         cluster.write()
+
+
+def upgrade(cluster: Cluster) -> None:
+    upgrade_nodes(cluster, cluster.nodes)
     cluster.admin.must(UPGRADE.inline("beachctl status"))
     check_programs(cluster, "NEW")
 
 
 def downgrade(cluster: Cluster) -> None:
-    for node in cluster.nodes:
+    """The way back before the last node is upgraded."""
+    upgrade_nodes(cluster, cluster.nodes[:-1])
+    for node in cluster.nodes[:-1]:
         unpack = deliver_archive(node, "OLD")
         node.must(replace(UPGRADING["Downgrade"].block(), {"dpkg -i beachdb_OLD_amd64.deb": unpack}))
         cluster.write()
