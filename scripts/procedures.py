@@ -129,7 +129,7 @@ def main() -> None:
         cluster.check_health()
         print(f"{time.monotonic() - began:.0f} s", flush=True)
     if not chosen:
-        check_all_blocks_ran(arguments.slow)
+        check_all_blocks_ran()
         check_all_remedies_ran(arguments.slow)
     print(f"{len(names)} procedures passed")
 

@@ -144,7 +144,7 @@ pub trait Head {
 }
 
 /// Whether a browser may have sent the request with these headers. A web page can change some of
-/// them, but it cannot remove them all. Probes and scrapers send none of them.
+/// them, but it cannot remove them all. Common probes and scrapers send none of them.
 pub fn is_browser<'a>(header: impl Fn(&'static str) -> Option<&'a [u8]>) -> bool {
     let signs = ["accept-language", "origin", "referer", "sec-fetch-site"];
     signs.into_iter().any(|name| header(name).is_some())
@@ -205,10 +205,10 @@ pub fn is_etcd_path(target: &str) -> bool {
 }
 
 /// The call that a request makes. `accepts_name` decides whether a JSON request may address the
-/// server by a host name.
+/// server by a host name. It also learns whether the call needs a login, if logins are on.
 pub fn route(
     head: &impl Head,
-    accepts_name: impl FnOnce(&str) -> bool,
+    accepts_name: impl FnOnce(&str, bool) -> bool,
 ) -> Result<Opening, Refusal> {
     let refuse = |status, body| Err(Refusal { status, body });
     if head.header("origin").is_some() {
@@ -241,7 +241,8 @@ pub fn route(
     let name = || head.header("host").and_then(host_name);
     let header = |name| head.header(name).map(str::as_bytes);
     let is_private = http_method == "POST" || (method == Method::Metrics && is_browser(header));
-    if !is_grpc && is_private && name().is_some_and(|name| !accepts_name(name)) {
+    let needs_login = method != Method::Metrics;
+    if !is_grpc && is_private && name().is_some_and(|name| !accepts_name(name, needs_login)) {
         return refuse(
             (421, "Misdirected Request"),
             "Without TLS or logins, the Host header must be an IP address, localhost, or a name in --advertise or --allow-hosts.\n",

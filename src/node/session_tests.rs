@@ -63,7 +63,7 @@ fn apply_unconditional(
     let judged = replicated.repeated(at.0, &batch).map_or(Judged::Apply, |write| {
         let key = write.outcome_key();
         let (_, row) = machine.get(&key, None).unwrap().wait().unwrap().unwrap();
-        Judged::Duplicate(StoredOutcome::decode(&key, write.sequence, &row).unwrap())
+        Judged::Duplicate(Some(StoredOutcome::decode(&key, write.sequence, &row).unwrap()))
     });
     replicated.apply(Adapted::from_mut(machine), at, batch, &judged).unwrap()
 }

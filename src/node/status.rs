@@ -371,6 +371,8 @@ pub struct UserStatus {
     pub admin: bool,
     /// Whether the user has a token.
     pub token: bool,
+    /// A number that changes with the token; `None` for a password.
+    pub token_id: Option<u32>,
     /// Whether the user could log in to etcd, after a restore of a snapshot in etcd's format.
     pub works_in_etcd: bool,
     /// The name in the user's certificate.

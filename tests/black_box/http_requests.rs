@@ -129,7 +129,7 @@ fn body_of_a_request_with_any_method_is_no_command() {
 #[test]
 fn status_under_a_foreign_host_is_for_probes_but_not_for_browsers() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = Daemon::start(&dir.path().join("data"), &[]);
+    let daemon = crate::users::guarded(&dir.path().join("data"));
     for (port, path) in
         [(daemon.http, "/status"), (daemon.http, "/metrics"), (daemon.listen, "/metrics")]
     {

@@ -211,9 +211,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::RenewalAckedEarly
         | Bug::LeaseEndsByOwnClock
         | Bug::LeaseEndDeletesMovedKey
-        | Bug::FullLeaderRefusesRenewals => {
-            "the clients of these rounds hold no leases"
-        }
+        | Bug::FullLeaderRefusesRenewals => "the clients of these rounds hold no leases",
         Bug::SharedRangeDeleteLost => "these clients delete too few keys for a range delete",
         Bug::HalfATxn | Bug::NestedPutTwice => {
             "these clients send no transaction that must be refused"
@@ -225,9 +223,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::HeaderHasLastRevision
         | Bug::LockSkipsQueue
         | Bug::EtcdReadCutsBatch
-        | Bug::AbsentKeyHasEvent => {
-            "the clients of these rounds do not use etcd's API"
-        }
+        | Bug::AbsentKeyHasEvent => "the clients of these rounds do not use etcd's API",
         Bug::ProposalOfOldTerm => {
             "no fault delays a message until its receiver has won another election"
         }

@@ -176,6 +176,8 @@ impl<P: Protocol> Driver<P> {
             connection.connected = true;
             connections.push(connection);
         }
+        // A signal may have left the last client without some of its connections.
+        connections.truncate(connections.len() / regions.len() * regions.len());
         Ok(Self {
             protocol,
             options,
@@ -335,7 +337,7 @@ impl<P: Protocol> Driver<P> {
         // the server.
         let now = clock::now();
         let first = i - i % self.regions.len();
-        let own = first..(first + self.regions.len()).min(self.connections.len());
+        let own = first..first + self.regions.len();
         let connections = &mut self.connections[own.clone()];
         if now >= run.end || !connections.iter().all(|connection| connection.takes_more(now)) {
             return;

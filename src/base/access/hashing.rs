@@ -30,6 +30,12 @@ impl Verifier {
         Self::salted(salt, password)
     }
 
+    /// A number that tells this verifier from others, and reveals nothing about its token.
+    #[must_use]
+    pub fn id(&self) -> u32 {
+        crate::hash::key_hash(&self.salt) as u32
+    }
+
     fn salted(salt: [u8; SALT_BYTES], token: &[u8]) -> Self {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salt), token);
         let mut hash = [0; HASH_BYTES];

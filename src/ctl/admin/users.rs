@@ -4,7 +4,7 @@
 //! printed once and stored nowhere.
 
 use crate::cli::args::{Auth, User, UserAdd, UserGrant};
-use crate::cluster::logins::{Differences, Logins, change_users, document};
+use crate::cluster::logins::{Differences, Logins, REPAIR, change_users, document};
 use crate::cluster::regions::{discover, is_for_all};
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, table};
@@ -255,12 +255,21 @@ fn role_may(role: &Role) -> String {
         .unwrap_or_else(|| "-".into())
 }
 
+/// Whether the cluster has regions, but lists them only after a login.
+fn lacks_map(session: &mut Session) -> Result<bool, Failure> {
+    let client = session.client()?;
+    let has_regions = client.server().is_some_and(|hello| hello.region().is_some());
+    Ok(has_regions && client.regions().is_err())
+}
+
 fn status(session: &mut Session) -> Result<(), Failure> {
     let Logins { required, required_here: here, .. } = Logins::of(session)?;
     let mut differences = Differences::default();
     if is_for_all(session)? {
         let map = discover(session)?;
         differences = Differences::among(session, &map);
+    } else if session.global.region.is_none() && lacks_map(session)? {
+        differences.unknown.push("the other regions were not compared; log in to do so".into());
     }
     if let Some(open) = differences.of_logins() {
         return Err(Failure::Failed(format!("{open}; run auth enable or auth disable again")));
@@ -273,7 +282,7 @@ fn status(session: &mut Session) -> Result<(), Failure> {
     };
     session.out.line(text, &json!({"required": required, "required_here": here}))?;
     if let Some(users) = differences.of_users() {
-        return Err(Failure::Failed(format!("{users}; repeat the last change of each")));
+        return Err(Failure::Failed(format!("{users}; {REPAIR}")));
     }
     match &differences.unknown[..] {
         [] => Ok(()),

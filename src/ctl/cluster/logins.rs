@@ -14,6 +14,10 @@ use beachdb_proto::documents::{Document, Users};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// How to repair the users who differ between the regions.
+pub(crate) const REPAIR: &str =
+    "repeat the last change of each of these users. After a user add, delete the user first";
+
 /// The USERS document of the session's region.
 pub(crate) fn document(session: &mut Session) -> Result<Document<Users>, Failure> {
     let text = session.client()?.users()?;
@@ -25,8 +29,8 @@ pub(crate) struct Logins {
     pub required: bool,
     /// Whether the node that answered requires them.
     pub required_here: bool,
-    /// The rights of each user; `None` if only admins may see them.
-    users: Option<BTreeMap<String, Value>>,
+    /// The rights of each user, and the id of the token; `None` if only admins may see them.
+    users: Option<BTreeMap<String, (Value, Option<u32>)>>,
 }
 
 impl Logins {
@@ -36,7 +40,7 @@ impl Logins {
                 // Roles exist only in region 1.
                 let users = all.users.iter().map(|user| {
                     let rights = json!([user.admin, user.token, user.certificate, user.grants]);
-                    (user.name.clone(), rights)
+                    (user.name.clone(), (rights, user.token_id))
                 });
                 let users = Some(users.collect());
                 Ok(Self { required: all.required, required_here: all.required_here, users })
@@ -60,7 +64,7 @@ impl Logins {
 pub(crate) struct Differences {
     /// The regions that require no login, if others do.
     pub open: Vec<RegionId>,
-    /// The users who are missing in some regions, or have other rights there.
+    /// The users who are missing in some regions, or have other rights or tokens there.
     pub users: BTreeSet<String>,
     /// Why some regions could not be compared.
     pub unknown: Vec<String>,
@@ -85,8 +89,12 @@ impl Differences {
             found.open = answers.iter().filter(|(_, it)| !it.required).map(|(id, _)| *id).collect();
         }
         let lists: Vec<_> = answers.iter().filter_map(|(_, it)| it.users.as_ref()).collect();
-        for (name, rights) in lists.iter().copied().flatten() {
-            if lists.iter().any(|other| other.get(name) != Some(rights)) {
+        for (name, (rights, token)) in lists.iter().copied().flatten() {
+            // A password has no id, and neither has a token on an older node.
+            let is_same = |(other_rights, other_token): &(Value, Option<u32>)| {
+                rights == other_rights && token.zip(*other_token).is_none_or(|(a, b)| a == b)
+            };
+            if !lists.iter().all(|other| other.get(name).is_some_and(is_same)) {
                 found.users.insert(name.clone());
             }
         }
@@ -138,10 +146,16 @@ pub(crate) fn change_users(
     let mut asked = BTreeSet::from([home]);
     let mut failed = Vec::new();
     loop {
-        regions.refresh();
+        let silent = regions.refresh();
         let ids = regions.map().iter().map(|region| region.id);
         let others: Vec<RegionId> = ids.filter(|id| asked.insert(*id)).collect();
         if others.is_empty() {
+            // A refusal is expected if the change has ended this login.
+            let is_outage = |error: &ClientError| error.code().is_none_or(ErrorCode::retryable);
+            let first = silent.into_iter().find(|(_, error)| is_outage(error) && failed.is_empty());
+            failed.extend(first.map(|(region, error)| {
+                format!("region {region} has not confirmed that it has no new child: {error}")
+            }));
             break;
         }
         for region in others {
@@ -162,5 +176,8 @@ pub(crate) fn change_users(
         AccessChange::Add(_) => "when all regions answer, delete the user and add it again",
         _ => "run the command again when all regions answer",
     };
+    if !regions.is_split() {
+        at_home.clone()?;
+    }
     finish(&failed, again).and(at_home.map_err(Failure::from))
 }

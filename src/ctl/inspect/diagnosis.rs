@@ -1,6 +1,6 @@
 //! What `doctor` and `top` add for a cluster with several regions.
 
-use crate::cluster::logins::Differences;
+use crate::cluster::logins::{Differences, REPAIR};
 use crate::cluster::look::Look;
 use crate::cluster::regions::ask_node;
 use crate::cluster::session::Session;
@@ -64,11 +64,8 @@ fn different_logins(session: &Session, looks: &[Look]) -> Vec<Finding> {
         differences.of_logins(),
         "run beachctl auth enable again",
     );
-    let users = finding(
-        "a change of users has not reached all regions",
-        differences.of_users(),
-        "repeat the last beachctl user command for each of these users",
-    );
+    let users =
+        finding("a change of users has not reached all regions", differences.of_users(), REPAIR);
     open.into_iter().chain(users).collect()
 }
 

@@ -86,7 +86,7 @@ fn run(calls: &mut Calls, node: &mut Node) {
 
 fn open(node: &mut Node) -> (Calls, CallId) {
     let mut calls = Calls::default();
-    let id = calls.open(Nanos::ZERO, route(&KeepAlive, |_| true).unwrap());
+    let id = calls.open(Nanos::ZERO, route(&KeepAlive, |_, _| true).unwrap());
     run(&mut calls, node);
     (calls, id)
 }

@@ -691,3 +691,22 @@ fn leases_that_expire_together_wait_for_flushes() {
     cluster.run_until(10_000, |cluster| left(cluster) == 0);
     assert_eq!(cluster.get(node, &long_key(0)), None);
 }
+
+/// Guarantee: F1
+#[test]
+fn successor_of_a_leader_without_room_keeps_the_leases() {
+    let (mut cluster, leader) = Cluster::with_leader(3, space::with_reserve);
+    let [kept, abandoned] = [(); 2].map(|()| cluster.grant(leader, 10_000));
+    cluster.pass(1_000);
+
+    // The successor cannot know whether the full leader has refused renewals.
+    (1..=3).for_each(|node| cluster.fill_disk(node, true));
+    cluster.run_until(10_000, |cluster| cluster.node(leader).is_read_only());
+    cluster.pass(6_000);
+    (1..=3).for_each(|node| cluster.fill_disk(node, false));
+    cluster.crash(leader, CrashKind::Process);
+    let next = cluster.elect_without(leader);
+    cluster.pass(4_000);
+    assert!(cluster.renew(next, kept) > 0);
+    cluster.run_until(10_000, |cluster| !cluster.has_lease(next, abandoned));
+}

@@ -130,3 +130,42 @@ fn early_cut_of_the_history_is_reported() {
     let cut = cluster.node(node).status(Nanos(0)).history_cut.unwrap();
     assert_eq!(serde_json::to_value(cut).unwrap()["reason"], "range_deletes");
 }
+
+#[test]
+fn deletes_of_an_empty_range_with_a_long_past_keep_the_history() {
+    let (mut cluster, node) = Cluster::with_leader(1, |config| config.memtable_bytes = 64 << 20);
+    cluster.put_many(node, "k/", 80_000);
+    for _ in 0..20 {
+        cluster.delete_prefix(node, "k/");
+        cluster.pass(10);
+    }
+    assert_eq!(cluster.range_deletes(node), 2);
+}
+
+#[test]
+fn retry_over_unreadable_tables_stops_no_other_write() {
+    let (mut cluster, node) = Cluster::with_leader(1, |config| {
+        tiny(config);
+        config.cache_bytes = 0;
+    });
+    let session = cluster.register(node);
+    let mut batch = put_batch("k", "v");
+    batch.set_client(session, 1, 1);
+    let send = |cluster: &mut Cluster| {
+        let origin = cluster.send_batch(node, &batch);
+        cluster.answer(node, origin)
+    };
+    let first = send(&mut cluster);
+    (0..200).for_each(|n| cluster.put(node, &format!("k/{n}"), &"v".repeat(500)));
+    cluster.break_tables(node, true);
+
+    let refusal = error(Some(send(&mut cluster)));
+    assert_eq!(
+        (refusal.code, refusal.effect),
+        (ErrorCode::ReadError, beachdb_proto::Effect::Unknown)
+    );
+    cluster.put(node, "other", "v");
+    cluster.break_tables(node, false);
+    cluster.run_until(10_000, |cluster| !cluster.node(node).is_read_only());
+    assert_eq!(send(&mut cluster), first);
+}

@@ -427,6 +427,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         formation::wants_links(&self.router.cx.replica)
     }
 
+    /// The peer addresses of the members that an operator has planned.
+    pub fn planned_addresses(&self) -> impl Iterator<Item = &str> {
+        let entries = self.router.cx.replica.rows().roster().entries();
+        entries.filter(|(_, entry)| entry.is_planned()).map(|(_, entry)| &*entry.address)
+    }
+
     /// Changes whenever [`Node::wants_links`] or [`Node::claims`] may have changed. It is `None`
     /// while the node catches up.
     #[doc(hidden)]

@@ -64,12 +64,23 @@ impl NewRules {
             WriteBatch::session_shares()
         } else if rows.needs_many_logins() && is_supported(FEATURE_MANY_LOGINS) {
             WriteBatch::many_logins()
+        } else if needs_lease_rights(core) && is_supported(RULE_FEATURES) {
+            WriteBatch::rules(RULE_FEATURES)
         } else {
             return None;
         };
         self.next_try = now.plus(RETRY_NS);
         Some(entry)
     }
+}
+
+/// Whether a lease may be open to the wrong users. A leader cannot begin the rules on demand if a
+/// member is down that it has not met.
+fn needs_lease_rights(core: &Core) -> bool {
+    let rows = &core.replicated;
+    rows.features() & RULE_FEATURES != RULE_FEATURES
+        && rows.users().required()
+        && rows.leases().next_due_ms().is_some()
 }
 
 /// Whether a batch is a plain write, or a user's revocation. It may not have been validated yet.

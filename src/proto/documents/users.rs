@@ -19,6 +19,7 @@ pub struct User {
     pub name: String,
     pub admin: bool,
     pub token: bool,
+    pub token_id: Option<u32>,
     pub works_in_etcd: Option<bool>,
     pub certificate: Option<String>,
     pub grants: Vec<Grant>,

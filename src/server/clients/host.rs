@@ -41,7 +41,8 @@ pub trait Host: Intake + NodePort {
 
 /// Checks the host name in a request without TLS.
 pub trait HostNames {
-    fn accepts(&self, name: &str) -> bool;
+    /// `needs_login`: logins protect the request, if they are on.
+    fn accepts(&self, name: &str, needs_login: bool) -> bool;
 }
 
 /// Which calls of etcd's API a connection may begin now, and which memory they share.
@@ -58,7 +59,9 @@ pub struct Policy<'a> {
 impl Policy<'_> {
     /// The call that a request makes, if the server allows it.
     pub fn route(&self, head: &impl Head) -> Result<Opening, Refusal> {
-        let opening = beachdb_etcd::route(head, |name| self.uses_tls || self.names.accepts(name))?;
+        let accepts =
+            |name: &str, needs_login| self.uses_tls || self.names.accepts(name, needs_login);
+        let opening = beachdb_etcd::route(head, accepts)?;
         if opening.codec == Codec::Json {
             self.rules.check_json(head, self.uses_tls)?;
         }

@@ -211,8 +211,8 @@ impl Health for Adapter<'_> {
 }
 
 impl HostNames for Adapter<'_> {
-    fn accepts(&self, name: &str) -> bool {
-        self.0.view().requires_login || self.0.is_own_name(name)
+    fn accepts(&self, name: &str, needs_login: bool) -> bool {
+        (needs_login && self.0.view().requires_login) || self.0.is_own_name(name)
     }
 }
 

@@ -129,8 +129,8 @@ impl Health for Front<'_> {
 }
 
 impl HostNames for Front<'_> {
-    fn accepts(&self, name: &str) -> bool {
-        self.cx.service.node().requires_login() || self.cx.is_own_name(name)
+    fn accepts(&self, name: &str, needs_login: bool) -> bool {
+        (needs_login && self.cx.service.node().requires_login()) || self.cx.is_own_name(name)
     }
 }
 

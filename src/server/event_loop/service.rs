@@ -126,6 +126,10 @@ impl Standing for Node {
         self.members_stamp()
     }
 
+    fn each_planned(&self, visit: &mut dyn FnMut(&str)) {
+        self.planned_addresses().for_each(visit);
+    }
+
     fn has_members(&self) -> bool {
         !self.raft().membership().is_empty()
     }

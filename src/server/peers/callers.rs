@@ -4,9 +4,15 @@
 //! links depend on a name server, so the host of any listed member counts instead. That also admits
 //! a member behind NAT.
 //!
-//! A node that was down may not know the present leader, and only this leader can bring it up to
-//! date. So a node that stays without a leader accepts a caller of its own cluster whose
-//! certificate names the address that the caller advertises.
+//! A node may not know all members. It then accepts a caller whose certificate names the address
+//! that the caller advertises, if a refusal could do more harm than the caller:
+//!
+//! | the node | the caller |
+//! |---|---|
+//! | is blank, so it has nothing to reveal | may be its leader, or claim it |
+//! | is the only voter | claims it for another cluster, which gets no link |
+//! | has applied the caller's removal | must learn of it |
+//! | stays without a leader | may be a leader that joined while the node was down |
 
 use super::{Kind, Peers, Standing};
 use beachdb_base::Nanos;
@@ -61,12 +67,9 @@ impl Peers {
         standing.each_wanted(&mut |node, address| {
             is_member |= is_named(address) || is_named(standing.proven_address(node));
         });
-        let may_be_new_member = hello.is_some_and(|hello| {
-            !hello.cluster_uid.is_none()
-                && hello.cluster_uid == self.me.cluster_uid
-                && is_named(&hello.peer_address)
-        });
-        if is_member || may_be_new_member && self.refusals.is_overdue(now, standing.has_leader()) {
+        standing.each_planned(&mut |address| is_member |= is_named(address));
+        let advertised = hello.filter(|hello| is_named(&hello.peer_address));
+        if is_member || advertised.is_some_and(|hello| self.needs(now, hello, standing)) {
             return false;
         }
 
@@ -81,6 +84,19 @@ impl Peers {
              to --initial-cluster, or set --peer-skip-client-san-verification from={from}"
         );
         true
+    }
+
+    /// Whether this node must hear a caller that it does not know as a member.
+    fn needs(&mut self, now: Nanos, hello: &PeerHello, standing: &dyn Standing) -> bool {
+        let node = standing.receiver(now, self.has_derived_number);
+        if node.is_blank || self.me.cluster_uid.is_none() {
+            return true;
+        }
+        if hello.cluster_uid != self.me.cluster_uid {
+            return node.voters_since.is_some() && !hello.cluster_uid.is_none();
+        }
+        node.removed.contains(&hello.replica)
+            || self.refusals.is_overdue(now, standing.has_leader())
     }
 }
 

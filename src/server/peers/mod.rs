@@ -126,6 +126,8 @@ pub trait Standing {
     }
     /// Calls `visit` with each node that this one should reach, and with its known address.
     fn each_wanted(&self, visit: &mut dyn FnMut(NodeId, &str));
+    /// Calls `visit` with the peer address of each planned member.
+    fn each_planned(&self, _visit: &mut dyn FnMut(&str)) {}
     /// Changes whenever the wanted nodes, their incarnations, or their claims may have changed.
     /// With `None`, they may change in any turn.
     fn stamp(&self) -> Option<MembersStamp> {

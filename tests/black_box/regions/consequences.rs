@@ -49,12 +49,14 @@ fn regions_that_disagree_about_logins_are_reported_and_repaired() {
     let token = directory.path().join("root.token");
     fs::write(&token, node.ctl(&["user", "add", "root", "--admin"]).ok()).unwrap();
     node.ctl(&["user", "add", "ann", "--read", "z"]).ok();
+    node.ctl(&["user", "add", "bob"]).ok();
     split(&node, &["m"]);
     let login = ["--user", "root", "--token-file", token.to_str().unwrap()];
     let as_root = |args: &[&str]| node.ctl(&[&login, args].concat());
 
     for (command, complaint) in [
         (["user", "delete", "ann"].as_slice(), "users: ann"),
+        (&["user", "token", "bob"], "users: bob"),
         (&["auth", "enable"], "off in region 2"),
     ] {
         as_root(&[command, &["--region", "1"]].concat()).ok();
@@ -63,6 +65,7 @@ fn regions_that_disagree_about_logins_are_reported_and_repaired() {
         as_root(command);
         as_root(&["auth", "status"]).ok();
     }
+    node.ctl(&["auth", "status"]).fails(3, "log in");
     beachctl(&["--endpoints", &node.address(2), "get", "z"], b"").fails(1, "UNAUTHENTICATED");
 }
 

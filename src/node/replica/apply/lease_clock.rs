@@ -14,7 +14,8 @@
 //!
 //! A leader whose disk has no room even for renewals refuses them, but remembers them. It writes no
 //! CLOCK entry, which would end their leases. It revokes only the expired leases that nobody has
-//! tried to renew.
+//! tried to renew. Its successor knows nothing of these renewals, so it does not count a long time
+//! without entries.
 //!
 //! Invariants:
 //! - The time in an entry is taken after all of its renewals have arrived. So a lease lasts for its
@@ -45,6 +46,8 @@ pub(crate) const RENEWAL_PAUSE_NS: u64 = 110 * MS;
 /// The longest time between two entries while there are leases. A restart of all nodes prolongs
 /// leases by at most this time.
 const CHECKPOINT_NS: u64 = 1_000 * MS;
+/// A leader that has logged no time for longer could not log renewals either.
+const SILENCE_MS: u64 = 2_500;
 /// In a young term, checkpoints are at most this fraction of its age apart. Frequent restarts
 /// therefore lose little time each.
 const CHECKPOINTS_PER_AGE: u64 = 16;
@@ -339,6 +342,9 @@ impl LeaseClock {
         if self.leads.is_none() && core.raft.role() == Role::Leader && term == core.raft.term() {
             self.leads = Some((term, now));
             self.stopwatch.run(now, Nanos::MAX);
+            if self.now_ms(now) > leases.clock_ms().saturating_add(SILENCE_MS) {
+                self.set = Some((leases.clock_ms(), self.stopwatch.read(now)));
+            }
             self.proposed = LogIndex::ZERO;
             self.next_timer = now;
             self.next_checkpoint = now;

@@ -395,6 +395,10 @@ impl Applier {
         }
 
         let found = self.small_ranges.tombstones(&*core.machine, batch, &mut self.costly_ranges);
+        if self.small_ranges.take_costly() {
+            // A search can skip what the next range delete hides only in sstables.
+            core.machine.freeze();
+        }
         if let Some(fault) = self.small_ranges.take_fault() {
             core.read_faults.met(now, &fault.to_string());
         }
@@ -547,8 +551,14 @@ impl Applier {
         // The job was started for the waiting entry, and was not a read-ahead.
         if let Some(done) = own_read {
             if let Err(fault) = self.txns.read_done(done) {
-                self.read_failed(core, now, entries, "for", &fault);
-                return None;
+                // A retry changes nothing, so it needs no outcome to be applied.
+                let Entry { index, payload, .. } = &entries[0];
+                if core.replicated.repeated(*index, &BatchRef::of_valid(payload)).is_none() {
+                    self.read_failed(core, now, entries, "for", &fault);
+                    return None;
+                }
+                core.read_faults.met(now, &fault.to_string());
+                self.txns.unreadable_retry = *index;
             }
             return Some(entries);
         }
@@ -714,7 +724,7 @@ impl Applier {
                 self.history.changed(last);
                 None
             }
-            (_, Judged::Duplicate(stored)) => stored.txn,
+            (_, Judged::Duplicate(stored)) => stored?.txn,
             _ => None,
         }
     }

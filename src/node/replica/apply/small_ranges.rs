@@ -34,6 +34,8 @@ pub(super) struct SmallRanges {
     /// The bytes of their keys.
     bytes: usize,
     search: Option<Search>,
+    /// Whether a search was costly.
+    was_costly: bool,
     /// The last read that has failed.
     fault: Option<ReadFault>,
 }
@@ -64,6 +66,7 @@ impl SmallRanges {
             let search = self.search(machine, start, end)?;
             if search.slices > COSTLY_SLICES {
                 costly.add(start, end);
+                self.was_costly = true;
             }
 
             let is_read = !search.has_failed && self.fits(search.keys.len(), search.bytes);
@@ -125,6 +128,10 @@ impl SmallRanges {
                 self.fault = Some(fault);
             }
         }
+    }
+
+    pub const fn take_costly(&mut self) -> bool {
+        std::mem::replace(&mut self.was_costly, false)
     }
 
     pub const fn take_fault(&mut self) -> Option<ReadFault> {

@@ -53,6 +53,8 @@ pub(crate) struct Txns {
     /// What has been read for the entry at which apply waits.
     facts: TxnFacts,
     lease_rights: LeaseRights,
+    /// The last retry whose outcome could not be read.
+    pub unreadable_retry: LogIndex,
     decoded: DecodedTxns,
     /// The job that reads ahead, and the entry of its first key. There is only one, so that a
     /// thread of the lane is free for other reads.
@@ -139,8 +141,11 @@ impl Txns {
         clock_ms: impl FnOnce() -> u64,
     ) -> Result<Option<Judged>, ReadAnswers> {
         if let Some(write) = state.rows.repeated(entry.index, batch) {
+            if self.unreadable_retry == entry.index {
+                return Ok(Some(Judged::Duplicate(None)));
+            }
             let step = self.facts.outcome_of(write, &state.before());
-            return Ok(Some(Judged::Duplicate(self.decided(step)?)));
+            return Ok(Some(Judged::Duplicate(Some(self.decided(step)?))));
         }
 
         // A transaction has its own checks, and may have to read keys to choose its branch.

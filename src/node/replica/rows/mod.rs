@@ -105,8 +105,8 @@ pub(crate) enum Judged {
     Apply,
     /// The same, and its small ranges get these [tombstones](beachdb_base::batch::Tombstones).
     Tombstones(Vec<Option<Vec<Bytes>>>),
-    /// It is a retry, and its session has kept this row.
-    Duplicate(StoredOutcome),
+    /// It is a retry, and its session has kept this row; `None` if the row is unreadable.
+    Duplicate(Option<StoredOutcome>),
     /// This condition does not hold.
     Failed(FailedCondition),
     /// A transaction. Even a refused one records that it uses leases.
@@ -145,6 +145,8 @@ pub(crate) enum Outcome {
     Written(SessionOutcome),
     /// They had been applied by an earlier entry.
     Duplicate(SessionOutcome),
+    /// The same, but this replica cannot read the outcome. That concerns only the reply.
+    UnreadDuplicate,
     /// They are not applied.
     Refused(SessionWrite, SessionRefusal),
     /// A session began.
@@ -207,6 +209,10 @@ impl Outcome {
                 let leases = vec![LeaseInfo { id, ttl_ms, remaining_ms: ttl_ms }];
                 Response::Leases(LeaseReply { seq, leases, ..LeaseReply::default() }).into()
             }
+            Self::UnreadDuplicate => {
+                let why = "this node cannot read the outcome of the write's first attempt";
+                Refusal::new(ErrorCode::ReadError, proto::Effect::Unknown, why.to_owned()).into()
+            }
             Self::Refused(write, refusal) => refused(write, refusal).into(),
             Self::Moved(owner) => regions::unfinished_moved(owner).into(),
             Self::CrossRegion(own) => regions::cross_region(own, proto::Effect::NotApplied).into(),
@@ -233,6 +239,7 @@ impl Outcome {
                 EntryOutcome::Written { first_seq, last_seq }
             }
             Self::Duplicate(SessionOutcome { index, .. }) => EntryOutcome::Duplicate { index },
+            Self::UnreadDuplicate => EntryOutcome::Refused(ErrorCode::ReadError),
             Self::Refused(_, refusal) => EntryOutcome::Refused(code(refusal)),
             Self::Registered { client_id, evicted, .. } => {
                 EntryOutcome::Registered { client_id, evicted }
@@ -854,7 +861,8 @@ impl Replicated {
                     .map_or(Outcome::Written(outcome), Outcome::TxnRefused);
             }
             Verdict::Duplicate => match judged {
-                Judged::Duplicate(stored) => Outcome::Duplicate(stored.outcome),
+                Judged::Duplicate(Some(stored)) => Outcome::Duplicate(stored.outcome),
+                Judged::Duplicate(None) => Outcome::UnreadDuplicate,
                 _ => unreachable!("a retry is judged by its row"),
             },
             Verdict::Refused(_) if beachdb_base::planted!(EvictedApplied) => {

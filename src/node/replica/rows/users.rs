@@ -427,6 +427,7 @@ impl Users {
             name: user.name.clone(),
             admin: user.admin,
             token: user.token.is_some(),
+            token_id: user.token.filter(|it| it.slow_salt().is_none()).map(|it| it.id()),
             works_in_etcd: user.can_log_in_to_etcd(),
             certificate: user.certificate.clone(),
             grants: user.grants.iter().map(grant).collect(),

@@ -289,6 +289,7 @@ fn users_fields_are_written() {
         certificate: Some("app".to_owned()),
         grants: vec![node::GrantStatus { prefix: "a".to_owned(), read: true, write: false }],
         roles: vec!["reader".to_owned()],
+        token_id: Some(7),
         works_in_etcd: false,
     };
     let permission =

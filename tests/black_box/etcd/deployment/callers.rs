@@ -63,3 +63,20 @@ fn returning_member_follows_a_leader_that_joined_meanwhile() {
     let mut back = ca.start(&c, &first_list, "new");
     wait_for_page(&mut back, "/readyz");
 }
+
+/// Its list names no other member, so only their claims keep it from founding a second cluster.
+#[test]
+fn first_member_without_its_disk_hears_the_others() {
+    let Some(ca) = super::Authority::new() else { return };
+    let (a, b) = (ca.member("a", 2), ca.member("b", 3));
+    let mut first = ca.start(&a, &list_of(&[a]), "new");
+    wait_for_page(&mut first, "/readyz");
+    ca.etcdctl(&a, &format!("member add b --peer-urls=https://{}", b.peer));
+    let _second = ca.start(&b, &list_of(&[a, b]), "existing");
+    ca.wait_for_name(&a, &b, false);
+    first.kill();
+
+    std::fs::remove_dir_all(ca.dir().join("a.etcd")).expect("it is removed");
+    let empty = ca.start(&a, &list_of(&[a]), "new");
+    wait_until("the claim", || empty.log().contains("has this node as a member"));
+}

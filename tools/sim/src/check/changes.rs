@@ -130,6 +130,12 @@ impl ChangeLog {
         self.changes.drain(..self.changes.partition_point(|change| change.seq < oldest));
     }
 
+    /// Whether a client's write has this number. The delete of an empty range has no change.
+    #[must_use]
+    pub fn has_write(&self, seq: SequenceNumber) -> bool {
+        self.since(seq).first().is_some_and(|it| it.seq == seq) || self.small_ranges.contains(&seq)
+    }
+
     /// Changes from `from` on.
     #[must_use]
     pub fn since(&self, from: SequenceNumber) -> &[Change] {

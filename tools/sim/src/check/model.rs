@@ -217,6 +217,15 @@ impl Model {
         outcome: EntryOutcome,
     ) -> Result<Option<WriteId>, Violation> {
         self.commit(by, in_term, index, term, Some(key_hash(payload)))?;
+
+        // A replica that cannot read the outcome of a retry still treats it as a retry.
+        let mut outcome = outcome;
+        if outcome == EntryOutcome::Refused(ErrorCode::ReadError)
+            && let WriteId::Session(client, sequence) = WriteId::of(BatchRef::of_valid(payload))
+            && let Some(first) = self.sessions.get(&(client, sequence))
+        {
+            outcome = EntryOutcome::Duplicate { index: *first };
+        }
         let entry = self.log.get_mut(&index).expect("committed just now");
         if let Some((expected, first)) = &entry.applied {
             if *expected != outcome {

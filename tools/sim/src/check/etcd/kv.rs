@@ -187,7 +187,7 @@ impl KvCall {
 fn check_dense(result: &TxnResult, history: &History) -> Verdict {
     let before = result.has_changes().then(|| result.seq.prev());
     for seq in before.into_iter().chain([result.seq]) {
-        let has_change = history.model.changes.since(seq).first().is_some_and(|c| c.seq == seq);
+        let has_change = history.model.changes.has_write(seq);
         let is_dense = history.model.dense_after.is_some_and(|last| seq > last);
         if is_dense && !has_change && history.model.known(seq, "a call")? {
             let what =
