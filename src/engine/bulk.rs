@@ -177,6 +177,7 @@ impl BulkLoad {
             owned: None,
             numbers: next_file..MAX_FILE_NUMBER,
             table_bytes: options.compaction.table_bytes.max(1),
+            index_bytes: u64::MAX,
             spare_bytes: options.compaction.table_bytes,
             // The outputs may be far smaller than the runs. The job checks the room as it writes.
             output_bytes: 0,

@@ -44,8 +44,8 @@ impl LoginInputs {
     }
 
     /// The salt for a new password. With bcrypt, the password also works after a move back to etcd.
-    /// It repeats the password after a zero byte and ignores a long one's end, so such passwords
-    /// get Argon2id.
+    /// bcrypt cannot distinguish all passwords that have a zero byte or more than 72 bytes, so
+    /// these get Argon2id.
     pub(crate) fn slow_salt(&self, password: &[u8]) -> SlowSalt {
         let random = u128::from(self.salt_bits[0]) << 64 | u128::from(self.salt_bits[1]);
         let fits = password.len() <= SlowSalt::BCRYPT_PASSWORD_BYTES && !password.contains(&0);

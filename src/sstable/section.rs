@@ -22,8 +22,9 @@ const MAX_REFERRED_BLOCKS: usize = 256;
 /// size, and does not attribute it to the neighbors.
 const HUGE_VALUE_BLOCKS: usize = 16;
 
-/// The index has a separator for each block, which is long if the keys around it begin alike. A
-/// block ends with a longer one only if it has [`BYTES_PER_SEPARATOR_BYTE`] times as many bytes.
+/// The index has a separator for each block, which is long if its neighboring keys share a long
+/// prefix. If it would exceed this length, the block first grows to [`BYTES_PER_SEPARATOR_BYTE`]
+/// times the separator's length.
 const LONG_SEPARATOR_BYTES: usize = 128;
 const BYTES_PER_SEPARATOR_BYTE: usize = 32;
 

@@ -916,7 +916,7 @@ pub struct Checkpoint {
     /// It must not exist
     #[arg(value_name = "DIR")]
     pub dir: String,
-    /// Use the node's data even if it may lack acknowledged writes, as without a majority
+    /// Use the node's data even if it may lack acknowledged writes, for example without a majority
     #[arg(long)]
     pub stale: bool,
     /// How long to wait for the checkpoint

@@ -154,7 +154,7 @@ pub(crate) fn change_users(
             let is_outage = |error: &ClientError| error.code().is_none_or(ErrorCode::retryable);
             let first = silent.into_iter().find(|(_, error)| is_outage(error) && failed.is_empty());
             failed.extend(first.map(|(region, error)| {
-                format!("region {region} has not confirmed that it has no new child: {error}")
+                format!("could not check whether region {region} was split meanwhile: {error}")
             }));
             break;
         }

@@ -194,6 +194,8 @@ fn name_region(is_owed: &AtomicBool, client: &Client) {
     if let Some(region) = region
         && is_owed.swap(false, Ordering::Relaxed)
     {
-        eprintln!("beachctl: this covers only region {region}; choose another with --region N");
+        eprintln!(
+            "beachctl: this command covers only region {region}; choose another with --region N"
+        );
     }
 }

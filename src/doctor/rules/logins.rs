@@ -22,8 +22,8 @@ pub(super) fn locked_out_of_etcd(survey: &Survey) -> Option<Finding> {
     if names.len() > SHOWN_USERS {
         seen += &format!(", and {} more", names.len() - SHOWN_USERS);
     }
-    let what = "some users could not log in after a move back to etcd";
+    let what = "some users would be unable to log in after a move back to etcd";
     Some(finding("etcd_logins", Level::Note, &[], what).seen(seen).todo(
-        "only if you may move back: set their passwords with etcdctl user passwd, then save a new snapshot",
+        "if you plan to move back, set their passwords with etcdctl user passwd, then save a new snapshot",
     ))
 }

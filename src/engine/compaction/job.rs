@@ -74,6 +74,8 @@ pub(crate) struct CompactJob {
     /// File numbers for its outputs.
     pub numbers: Range<u64>,
     pub table_bytes: u64,
+    /// The most memory for the indexes of level 0, whose sstables are all open during the merge.
+    pub index_bytes: u64,
     /// The space that must remain free in addition to its outputs.
     pub spare_bytes: u64,
     /// The expected size of its outputs.
@@ -121,6 +123,7 @@ impl CompactJob {
     /// Runs the compaction. Blocks on the disk.
     pub fn run(mut self) -> Result<Compacted, Fault> {
         // 1. Refuse to start if the outputs would take the space that the log needs.
+        self.limit_indexes().map_err(Fault::Input)?;
         let borders = gap::skip(&mut self.pick).map_err(Fault::Input)?;
         self.check_room(self.output_bytes.min(self.pick.bytes()))?;
         let mut outputs = Outputs {
@@ -179,6 +182,23 @@ impl CompactJob {
         let live = (u128::from(self.pick.bytes()) * u128::from(kept_bytes))
             .div_ceil(u128::from(merged_bytes));
         Ok(Survey { horizon: self.horizon, live_bytes: live as u64 })
+    }
+
+    /// Leaves the newest sstables of level 0 for a later compaction, if their indexes do not fit.
+    /// With long keys, the sstables of 0.5.0 consist half of their index.
+    fn limit_indexes(&mut self) -> Result<(), EngineError> {
+        if self.pick.level > 0 {
+            return Ok(());
+        }
+        let mut bytes = 0;
+        for oldest in (0..self.pick.upper.len()).rev() {
+            bytes += self.pick.upper[oldest].open()?.memory_bytes() as u64;
+            if bytes > self.index_bytes {
+                self.pick.upper.drain(..oldest);
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Fails unless `bytes` and the spare room are free. If the free space cannot be measured, the

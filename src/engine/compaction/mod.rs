@@ -74,6 +74,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use yielding::Traffic;
 
+/// The indexes of a compaction's inputs may take as much memory as the cache, and at least this.
+const MIN_INDEX_BYTES: u64 = 16 << 20;
+
 /// The state of the current compaction, and the choice of the next. Only one runs at a time.
 pub(crate) struct Compaction {
     stage: Stage,
@@ -227,6 +230,7 @@ impl Compaction {
             owned: cx.durably_owned().cloned(),
             numbers: numbers.clone(),
             table_bytes,
+            index_bytes: cx.options.cache_bytes.max(MIN_INDEX_BYTES),
             spare_bytes: self.picker.spare_bytes(cx, live_bytes),
             output_bytes: live_bytes.unwrap_or_else(|| pick.bytes()),
             newer,

@@ -190,3 +190,30 @@ fn long_keys_leave_the_index_small() {
     let blocks = rig.blocks_of(|| assert_eq!(rig.scan(ScanOptions::default()).len(), 2_000));
     assert!((1..100).contains(&blocks), "{blocks} blocks have a key of 4 KB in the index");
 }
+
+#[test]
+fn compaction_of_level_0_opens_only_the_indexes_that_fit() {
+    // With one entry in each block, the indexes have all keys.
+    let compaction = CompactionOptions { automatic: false, ..options().compaction };
+    let memtable_bytes = 64 << 20;
+    let mut rig = Rig::with(
+        1,
+        EngineOptions { memtable_bytes, cache_bytes: 0, block_bytes: 64, compaction, ..options() },
+    );
+    for table in 0..5 {
+        let mut batch = WriteBatch::new();
+        (0..50_000).for_each(|n| batch.put(format!("{n:0100}{table}").as_bytes(), b"").unwrap());
+        rig.apply(&batch);
+        rig.flush();
+    }
+    rig.write(&[("last", Some(""))]);
+    rig.flush();
+
+    rig.engine.compact(b"", None);
+    assert!(rig.engine.start_compaction());
+    rig.run_one_round();
+    rig.run_one_round();
+    assert!((2..5).contains(&rig.live().level(0).len()), "{}", rig.live().level(0).len());
+    rig.work_off();
+    assert_eq!(rig.live().tables().map(|table| table.meta.entries).sum::<u64>(), 250_001);
+}

@@ -677,8 +677,8 @@ fn lease_without_an_owner_needs_the_right_to_its_keys() {
 #[test]
 fn leases_that_expire_together_wait_for_flushes() {
     let (mut cluster, node) = Cluster::with_leader(1, |config| config.memtable_bytes = 256 << 10);
-    let ids = Vec::from_iter((0..3).map(|_| cluster.grant(node, 20_000)));
-    for first in (0..3 * FULL).step_by(128) {
+    let ids = Vec::from_iter((0..5).map(|_| cluster.grant(node, 20_000)));
+    for first in (0..5 * FULL).step_by(128) {
         cluster.attach(node, ids[first / FULL], first..first + 128).unwrap();
     }
 
@@ -686,7 +686,7 @@ fn leases_that_expire_together_wait_for_flushes() {
     cluster.hold(node, Lane::Flush, true);
     cluster.pass(30_000);
     let left = |cluster: &Cluster| ids.iter().filter(|id| cluster.has_lease(node, **id)).count();
-    assert!((1..3).contains(&left(&cluster)), "{} leases are left", left(&cluster));
+    assert!((1..5).contains(&left(&cluster)), "{} leases are left", left(&cluster));
     cluster.hold(node, Lane::Flush, false);
     cluster.run_until(10_000, |cluster| left(cluster) == 0);
     assert_eq!(cluster.get(node, &long_key(0)), None);

@@ -427,6 +427,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         formation::wants_links(&self.router.cx.replica)
     }
 
+    /// Whether its state is too old even for a stale read.
+    #[must_use]
+    pub fn lacks_replay(&self) -> bool {
+        self.router.cx.replica.lacks_replay().is_some()
+    }
+
     /// The peer addresses of the members that an operator has planned.
     pub fn planned_addresses(&self) -> impl Iterator<Item = &str> {
         let entries = self.router.cx.replica.rows().roster().entries();

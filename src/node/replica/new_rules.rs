@@ -74,8 +74,8 @@ impl NewRules {
     }
 }
 
-/// Whether a lease may be open to the wrong users. A leader cannot begin the rules on demand if a
-/// member is down that it has not met.
+/// Whether a lease may be open to the wrong users. The rules then begin early, because a later
+/// leader cannot begin them until it has reached every member.
 fn needs_lease_rights(core: &Core) -> bool {
     let rows = &core.replicated;
     rows.features() & RULE_FEATURES != RULE_FEATURES

@@ -181,7 +181,7 @@ fn print_consequences(parent: RegionId, key: &[u8]) {
     // Only region 1 serves etcd's API.
     if parent == RegionId::FIRST {
         eprintln!(
-            "beachctl: warning: it ends etcdctl snapshot save, which is the only way back to etcd; \
+            "beachctl: warning: the split disables etcdctl snapshot save, which is the only way back to etcd; \
              use beachctl backup instead. etcd's API also refuses endpoint hashkv, changes of \
              users, the keys from {key} on, and ranges and watches that include them"
         );

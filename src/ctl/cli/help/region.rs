@@ -26,7 +26,7 @@ pub(crate) const PAGES: &[Page] = &[
         ],
         notes: &[
             "Regions help only if the event loop of one leader is the bottleneck, and the nodes have idle cores.",
-            "A split cannot be undone. It ends etcdctl snapshot save, and the history of the keys that move.",
+            "A split cannot be undone. The keys that move lose their history, and etcdctl snapshot save no longer works.",
             "The ports of region N are those of region 1 plus 100 * (N - 1). All members must be connected voters.",
             "Batches, range deletes, transactions, watches, and mget must each stay within one region afterwards. The split is refused if a \
              transaction or the etcd API has written one of the keys that would move.",

@@ -46,7 +46,7 @@ pub(crate) const RENEWAL_PAUSE_NS: u64 = 110 * MS;
 /// The longest time between two entries while there are leases. A restart of all nodes prolongs
 /// leases by at most this time.
 const CHECKPOINT_NS: u64 = 1_000 * MS;
-/// A leader that has logged no time for longer could not log renewals either.
+/// If a leader has logged no clock entry for this long, it could not log renewals either.
 const SILENCE_MS: u64 = 2_500;
 /// In a young term, checkpoints are at most this fraction of its age apart. Frequent restarts
 /// therefore lose little time each.

@@ -290,7 +290,7 @@ settings! {
     PEER_TLS_COMMON_NAMES: String = { name: "peer-tls-common-names",
         help: "Accept only node certificates with one of these common names", ..ETCD_LIST }
     PEER_TLS_CHECK_CALLERS: bool = { name: "peer-tls-check-callers",
-        help: "Accept only node certificates for the caller's IP address or for the host of a member", ..ETCD_SWITCH }
+        help: "Accept a node certificate only if it names the caller's IP address or a member's host", ..ETCD_SWITCH }
     PEER_TLS_CRL: PathBuf = { name: "peer-tls-crl", help: "Refuse the node certificates that are revoked in this file", ..ETCD_FILE }
     PEER_TLS_CLIENT_CERT: PathBuf = { name: "peer-tls-client-cert",
         help: "Separate certificate for the connections that this node dials", ..ETCD_FILE }

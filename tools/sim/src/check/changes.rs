@@ -100,6 +100,12 @@ impl ChangeLog {
         self.shortened_to = self.shortened_to.max(last.next());
     }
 
+    /// Whether any node has been without disk space.
+    #[must_use]
+    pub fn had_full_node(&self) -> bool {
+        self.shortened_to > SequenceNumber::ZERO
+    }
+
     /// The history floor, once the cluster has one.
     #[must_use]
     pub const fn floor(&self) -> Option<SequenceNumber> {

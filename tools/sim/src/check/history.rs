@@ -80,6 +80,8 @@ pub struct History {
     /// Writes without an outcome yet: when they were called, and what they write.
     open: BTreeMap<u64, (u64, Vec<KeyWrite>)>,
     attempts: BTreeMap<WriteId, Attempts>,
+    /// See [`History::may_be_expiry`].
+    revocation_is_expiry: bool,
     violation: Option<Violation>,
 }
 
@@ -131,6 +133,14 @@ impl History {
         self.check_attempts(id);
     }
 
+    /// A leader without space may have proposed this revocation itself, in place of an expiry. If
+    /// no client has sent it, the lease must have lasted for its TTL.
+    pub fn may_be_expiry(&mut self, id: WriteId) {
+        let attempts = self.attempts.entry(id).or_default();
+        self.revocation_is_expiry = attempts.sent == 0;
+        attempts.sent += 1;
+    }
+
     /// An entry of `term` was applied at the virtual time `now`, when the fastest clock showed
     /// `fastest`. The end of a lease deletes its keys when the first replica applies it.
     pub fn leases_applied(
@@ -140,7 +150,11 @@ impl History {
         now: Nanos,
         fastest: Nanos,
     ) -> Verdict {
-        for event in self.model.take_lease_events() {
+        let is_expiry = std::mem::take(&mut self.revocation_is_expiry);
+        for mut event in self.model.take_lease_events() {
+            if let LeaseEvent::Ended { expired, .. } = &mut event {
+                *expired |= is_expiry;
+            }
             if event == LeaseEvent::Clock {
                 self.lifetimes.clock_applied(entry, last_proposed, now)?;
             }

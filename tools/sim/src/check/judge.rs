@@ -65,8 +65,9 @@ use super::space::Space;
 use super::tombstones::Tombstones;
 use crate::hooks::{Marks, Setup, SimNode, Step, StopKind, Verdict, broken};
 use crate::shape::Begin;
-use beachdb_base::batch::RESERVED_KEY_PREFIX;
+use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX};
 use beachdb_base::hash::key_hash;
+use beachdb_base::lease::LeaseChange;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use beachdb_node::{Action, Observed, Origin};
 use beachdb_proto::Response;
@@ -595,6 +596,12 @@ impl Judge {
                 let id =
                     history.model.apply(step.replica, raft.term(), entry, payload, *outcome)?;
                 if let Some(id) = id.filter(|_| self.begin.has_one_history()) {
+                    let change = BatchRef::of_valid(payload).lease();
+                    if matches!(change, Some(LeaseChange::Revoke { user: None, .. }))
+                        && history.model.changes.had_full_node()
+                    {
+                        history.may_be_expiry(id);
+                    }
                     history.applied(id);
                 }
 
@@ -733,7 +740,7 @@ impl Judge {
         match committed.find(|(_, is_listed)| *is_listed) {
             Some((added, _)) if !is_founder && applied < added => {
                 let what = format!(
-                    "{} served a stale read after entry {applied}, but only entry {added} adds it",
+                    "{} serves stale reads after entry {applied}, but only entry {added} adds it",
                     step.replica
                 );
                 broken("new-members-wait-for-their-entry", what)
@@ -890,6 +897,13 @@ impl Judge {
                     node.applied()
                 );
                 return broken("applied-is-durable", what);
+            }
+
+            // A replay is short, so few stale reads arrive during it.
+            if !node.lacks_replay() && !node.is_ready() {
+                drop(history);
+                self.check_was_added(step, node.applied())?;
+                history = self.history.borrow_mut();
             }
 
             // Comparing all data is slow, so do it only after a snapshot and at sampled steps.

@@ -119,7 +119,7 @@ impl TxnFacts {
 
     /// Continues the searches of these leases. Returns the job that they need, if any.
     fn search(&mut self, ids: &[LeaseId], before: &Before<'_>) -> Option<super::ReadAnswers> {
-        // Many leases are asked, so that one job serves them all.
+        // One job reads the keys of many leases.
         let mut state = self.ask(before);
         let missing = ids.iter().filter(|id| state.search(**id).is_err()).count();
         let Attempt { reads, advanced, .. } = state;
