@@ -107,7 +107,9 @@ def check_rust(work: Path) -> int:
     count = 0
     for file in files_of("rust"):
         released = surface_rust.from_text(file.read_text())
-        count += report(file, released, list(surface_rust.find_breaks(crates, released)))
+        changed = file.with_suffix(".changed")
+        intended = set(changed.read_text().splitlines()) if changed.exists() else set()
+        count += report(file, released, [line for line in surface_rust.find_breaks(crates, released) if line not in intended])
     return count
 
 

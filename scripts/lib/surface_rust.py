@@ -193,7 +193,7 @@ def list_facts(crates: Crates) -> Surface:
 
 
 def list_documented_facts(crates: Crates) -> Surface:
-    """The facts without those of hidden items, which a release since 0.3.0 does not promise."""
+    """The facts without those of hidden items, which no release promises."""
     documented = list_facts(crates.without_hidden())
     whole = Api(crates, documented).facts()
     return {group: facts & whole[group] for group, facts in documented.items() if group in whole}
