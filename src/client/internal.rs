@@ -23,7 +23,7 @@ pub fn router_in(options: ClientOptions, home: &Home) -> Result<Regions, ClientE
 /// both with `BUSY`. It is then asked again without them.
 pub fn ask_node<T>(
     options: ClientOptions,
-    call: fn(&mut Client) -> Result<T, ClientError>,
+    call: impl Fn(&mut Client) -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
     let mut client = Client::configured(options.clone())?;
     let deadline = client.core.deadline();

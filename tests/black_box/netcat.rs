@@ -186,9 +186,9 @@ fn scan_with_a_star_lists_the_prefix() {
     }
     for (command, keys, rest) in [
         ("SCAN user/*", "user/1 user/2", "count=2 snapshot=6"),
-        ("SCAN user/* LIMIT 1", "user/1", "count=1 snapshot=6 end=user0 more=user/1\\x00"),
+        ("SCAN user/* LIMIT 1", "user/1", "count=1 snapshot=6 end=user0 more=user/2"),
         ("SCAN user/* LIMIT 1 REVERSE", "user/2", "count=1 snapshot=6 start=user/ more=user/2"),
-        ("SCAN \"a*\" LIMIT 3", "a* ab user/1", "count=3 snapshot=6 more=user/1\\x00"),
+        ("SCAN \"a*\" LIMIT 3", "a* ab user/1", "count=3 snapshot=6 more=user/2"),
     ] {
         let reply = testkit::netcat(daemon.listen, format!("{command}\nQUIT\n").as_bytes());
         let reply = String::from_utf8(reply).expect("text");

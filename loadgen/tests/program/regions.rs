@@ -16,7 +16,7 @@ fn operations_go_to_the_region_of_their_key() {
         ctl(&["region", "split", key, "--yes"]).ok();
     }
     let spec = dir.path().join("all.txt");
-    std::fs::write(&spec, "put = 20\nget = 20\nbatch = 20\nscan = 20\nread-modify-write = 20\n")
+    std::fs::write(&spec, "name = all\nversion = 1\nput = 20\nget = 20\nbatch = 20\nscan = 20\nread-modify-write = 20\n")
         .unwrap();
     let run = |more: &[&str]| {
         let mut loadgen = program(env!("CARGO_BIN_EXE_beach-loadgen"));

@@ -29,14 +29,18 @@ pub(crate) fn ask<T: Send>(
     endpoints: &[String],
     call: fn(&mut Client) -> Result<T, ClientError>,
 ) -> Vec<Answer<T>> {
-    ask_with(&session.options(&[]), endpoints, call)
+    let note = &session.region_note;
+    ask_with(&session.options(&[]), endpoints, |client| {
+        note.give(client);
+        call(client)
+    })
 }
 
 /// The same with these options of the client.
 pub(super) fn ask_with<T: Send>(
     options: &ClientOptions,
     endpoints: &[String],
-    call: fn(&mut Client) -> Result<T, ClientError>,
+    call: impl Fn(&mut Client) -> Result<T, ClientError> + Copy + Sync,
 ) -> Vec<Answer<T>> {
     let one = |endpoint: &String| {
         let mut options = ClientOptions { endpoints: vec![endpoint.clone()], ..options.clone() };

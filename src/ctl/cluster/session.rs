@@ -27,8 +27,7 @@ pub struct Session {
     clock: OsClock,
     /// `global.endpoints` are those of `--region` by now.
     is_in_region: bool,
-    /// The command shows one region, and has yet to say which. Twins share it.
-    owes_region: Arc<AtomicBool>,
+    pub(super) region_note: RegionNote,
     tls: Option<ClientTls>,
     login: Option<Login>,
 }
@@ -52,7 +51,7 @@ impl Session {
             mapped_at,
             clock,
             is_in_region: false,
-            owes_region: Arc::default(),
+            region_note: RegionNote::default(),
             tls,
             login,
         })
@@ -82,14 +81,14 @@ impl Session {
         if !is_only && !is_candidate {
             self.home.check(&client)?;
         }
-        name_region(&self.owes_region, &client);
+        self.region_note.give(&client);
         Ok(client)
     }
 
     /// Sets whether the next command shows only the region of the endpoints. If there are several,
     /// its first connection then says so.
     pub(crate) fn shows_one_region(&self, shows_one: bool) {
-        self.owes_region.store(shows_one && self.global.region.is_none(), Ordering::Relaxed);
+        self.region_note.0.store(shows_one && self.global.region.is_none(), Ordering::Relaxed);
     }
 
     /// Sets whether the next requests fail in an unrelated cluster, instead of following it.
@@ -108,8 +107,8 @@ impl Session {
             self.mapped_at = self.clock.now();
         }
         let regions = self.regions.as_mut().expect("made above");
-        if self.owes_region.load(Ordering::Relaxed) {
-            name_region(&self.owes_region, regions.last_client());
+        if self.region_note.0.load(Ordering::Relaxed) {
+            self.region_note.give(regions.last_client());
         }
         regions.explain(self.global.explain);
         regions.set_exactly_once(self.global.exactly_once);
@@ -159,7 +158,7 @@ impl Session {
             mapped_at: Nanos::ZERO,
             clock: OsClock::new(),
             is_in_region: self.is_in_region,
-            owes_region: Arc::clone(&self.owes_region),
+            region_note: self.region_note.clone(),
             tls: self.tls.clone(),
             login: self.login.clone(),
         }
@@ -189,13 +188,19 @@ impl Session {
     }
 }
 
-fn name_region(is_owed: &AtomicBool, client: &Client) {
-    let region = client.server().and_then(|hello| hello.region()).filter(|id| id.is_valid());
-    if let Some(region) = region
-        && is_owed.swap(false, Ordering::Relaxed)
-    {
-        eprintln!(
-            "beachctl: this command covers only region {region}; choose another with --region N"
-        );
+/// Whether a command shows one region, and has yet to say which. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct RegionNote(Arc<AtomicBool>);
+
+impl RegionNote {
+    pub fn give(&self, client: &Client) {
+        let region = client.server().and_then(|hello| hello.region()).filter(|id| id.is_valid());
+        if let Some(region) = region
+            && self.0.swap(false, Ordering::Relaxed)
+        {
+            eprintln!(
+                "beachctl: this command covers only region {region}; choose another with --region N"
+            );
+        }
     }
 }

@@ -565,12 +565,14 @@ fn logins_stay_on_in_etcd() {
     for line in ["user add app:sand", "user grant-role app root", &save] {
         at_beachd(&daemon, &format!("{} {line}", login("root"))).expect(line);
     }
-    let names_them = |line: &str| line.contains("WARN") && line.contains("both, reader, root");
+    // The login of `root` has replaced its verifier with a bcrypt hash.
+    let names_them = |line: &str| line.contains("WARN") && line.contains("\"both,reader,writer\"");
     wait_until("a warning names the users with tokens", || daemon.log().lines().any(names_them));
 
     let _etcd = restore(dir);
     assert_refused(at_etcd(dir, &["get", "his/a"]), "user name is empty");
-    assert_refused(at_etcd(dir, &[&login("root"), "get", "his/a"]), "authentication failed");
+    assert_refused(at_etcd(dir, &[&login("reader"), "get", "his/a"]), "authentication failed");
+    at_etcd(dir, &[&login("root"), "get", "his/a"]).expect("the token works");
     at_etcd(dir, &["--user=app:sand", "get", "his/a"]).expect("the password works");
 }
 

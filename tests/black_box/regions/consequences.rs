@@ -1,6 +1,6 @@
 //! What a split means for users, checkpoints, files, and locks.
 
-use super::cluster::{rules, split};
+use super::cluster::split;
 use super::harness::{Node, router};
 use super::one_node::node;
 use beachdb_base::RegionId;
@@ -61,7 +61,8 @@ fn regions_that_disagree_about_logins_are_reported_and_repaired() {
     ] {
         as_root(&[command, &["--region", "1"]].concat()).ok();
         as_root(&["auth", "status"]).fails(1, complaint);
-        assert!(rules(&node).contains(&"region_logins_differ".into()));
+        let report = as_root(&["--json", "doctor", "--window", "100ms"]).stdout;
+        assert!(report.contains("region_logins_differ"), "{report}");
         as_root(command);
         as_root(&["auth", "status"]).ok();
     }

@@ -691,7 +691,7 @@ impl Replicated {
                 granted.map(|id| Some(Outcome::Granted { id, ttl_ms: *ttl_ms, seq }))
             }
             LeaseChange::Revoke { id, user } => {
-                self.leases.owned(*id, user.as_deref()).and_then(|_| match endings {
+                self.leases.owned(*id, user.as_deref()).and(match endings {
                     [] => Err(LeaseRefusal::ForeignKeys(*id)),
                     _ => Ok(None),
                 })

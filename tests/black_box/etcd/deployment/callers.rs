@@ -12,7 +12,7 @@ fn peer_port_refuses_the_certificate_of_an_application() {
         let dir = dir.path();
         let [client, peer] = [(); 2].map(|()| reserve_address());
         let authority = Authority::new(dir, "ca");
-        authority.issue("member", &[&peer.ip().to_string()]);
+        authority.issue("member", &[&peer.ip().to_string(), "beachdb-node"]);
         authority.issue("behind-nat", &[&peer.ip().to_string(), "member.example"]);
         authority.issue("by-source", &["127.0.0.1", "joining.example"]);
         authority.issue("app", &["app.example"]);
@@ -25,7 +25,7 @@ fn peer_port_refuses_the_certificate_of_an_application() {
         );
         let mut daemon = Daemon::spawn(beachd(dir, &flags), &dir.join("log"), client, client);
         wait_for_page(&mut daemon, "/readyz");
-        let id = testkit::client(client).server().expect("it is connected").node.to_string();
+        let id = testkit::client(client).server().expect("it is connected").node_id.to_string();
 
         // `init` asks for the member's id, and stops because it is not 1.
         let learns_id = |name: &str| {
