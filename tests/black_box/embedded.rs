@@ -245,7 +245,7 @@ mod alone {
         let endpoint = server.client_address().to_string();
         for args in [&["region", "split", "--yes", "m"][..], &["put", "z", "in region 2"]] {
             let options = ["--endpoints", &endpoint, "--timeout", "20s"];
-            testkit::beachctl(&[&options[..], &args].concat(), b"").ok();
+            testkit::beachctl(&[&options[..], args].concat(), b"").ok();
         }
         let watch = testkit::gateway::Http::watch(
             server.client_address(),

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ..manual import Page, replace
-from ..secure_cluster import ENVIRONMENT, LAUNCHER, Cluster, Node, check, wait_for
-from .steps import FIXED_JUMP, check_fixed_jump
+from ..secure_cluster import ENVIRONMENT, LAUNCHER, Cluster, Node, Remedy, check, wait_for
+from .steps import FIXED_JUMP, advised, check_fixed_jump
 
 MOVING = Page("moving.md")
 DATA_DIR = "/var/lib/etcd"
@@ -193,12 +193,18 @@ def lose_majority(etcd: EtcdCluster) -> None:
 
 
 def move_back(etcd: EtcdCluster) -> None:
-    etcd.run(replace(MOVING["Move back"].block("user passwd"), {"passwd root": "passwd root --interactive=false <<< sand"}))
+    etcd.run("beachctl user add keeper --admin")
+    report = etcd.admin.attempt(etcd.at(etcd.nodes[0]) + "beachctl --json doctor --window 200ms 2> /dev/null").stdout
+    finding = next(it for it in json.loads(report)["findings"] if it["rule"] == "etcd_logins")
+    check("keeper" in json.dumps(finding) and "root" not in json.dumps(finding), f"doctor names the wrong users: {finding}")
+    command = advised(Remedy(finding["rule"], finding["do"]), "etcdctl user passwd")
+    etcd.run(replace(MOVING["Move back"].block(command), {"passwd root": "passwd keeper --interactive=false <<< shell"}))
     etcd.save_snapshot("Move back")
     etcd.stop(*etcd.nodes)
     etcd.restore_on_each(MOVING["Move back"].block("mv DIR"))
     etcd.start_all("etcd")
     etcd.wait_until_serving(*etcd.nodes)
+    etcd.run("etcdctl --user keeper:shell user list; etcdctl user delete keeper")
 
 
 def recover_under_etcds_flags(cluster: Cluster) -> None:

@@ -736,9 +736,11 @@ impl Judge {
             .iter()
             .filter(|((at, term), _)| model.term_at(*at).is_some_and(|known| known.0 == *term))
             .map(|((at, _), members)| (*at, members.replica(step.replica).is_some()));
-        let is_founder = committed.next().is_none_or(|(_, is_listed)| is_listed);
+        // The founders of a region are not in its log, so its first entry may already remove one.
+        let may_be_founder =
+            committed.next().is_none_or(|(at, is_listed)| is_listed || at.0 > applied.0.max(1));
         match committed.find(|(_, is_listed)| *is_listed) {
-            Some((added, _)) if !is_founder && applied < added => {
+            Some((added, _)) if !may_be_founder && applied < added => {
                 let what = format!(
                     "{} serves stale reads after entry {applied}, but only entry {added} adds it",
                     step.replica
