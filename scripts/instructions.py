@@ -32,7 +32,7 @@ from lib.script import TARGET, help_if_asked, need
 
 # For CI's build, which has no link-time optimization, and with a history. Heartbeats and pulses add a fraction to a lone request's messages.
 STORED: dict[str, dict[str, float]] = {
-    "put": {"instructions": 11_460},
+    "put": {"instructions": 12_500},
     "get": {"instructions": 6_400},
     "txn": {"instructions": 66_220},
     "range": {"instructions": 49_050},

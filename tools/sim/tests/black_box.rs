@@ -139,3 +139,8 @@ fn an_artifact_replays_its_own_plan() {
 fn man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beach-sim"), &["beach-sim"]);
 }
+
+#[test]
+fn founder_of_a_region_is_no_new_member_when_it_is_added_again() {
+    sim(&["run", "--seed", "13", "--begin", "regions", "--minutes", "0.07"]).assert_code(0);
+}
