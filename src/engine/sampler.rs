@@ -26,19 +26,19 @@ pub(crate) struct Sample {
 }
 
 pub(crate) struct Sampler<'a> {
-    all: Merge<'static>,
+    version: &'a Version,
     deletes: &'a RangeDeletes,
 }
 
 impl<'a> Sampler<'a> {
-    pub fn new(version: &Version, deletes: &'a RangeDeletes) -> Self {
-        Self { all: Merge::new(table_sources(version).collect()), deletes }
+    pub fn new(version: &'a Version, deletes: &'a RangeDeletes) -> Self {
+        Self { version, deletes }
     }
 
     /// Takes at most `most` samples of each section, with the bytes that each represents. The
     /// current versions thus get their own samples, even if most of the sstable is superseded.
     pub fn sections(
-        &mut self,
+        &self,
         sstable: &LiveTable,
         most: u64,
     ) -> Result<Vec<(Sample, u64)>, EngineError> {
@@ -47,34 +47,56 @@ impl<'a> Sampler<'a> {
             .map(|end| table.stored_bytes(0..end) as u128);
         let border = (u128::from(bytes) * present / all.max(1)) as u64;
 
-        let mut samples = Vec::new();
+        let mut parts = Vec::new();
         for (start, len, is_past) in [(0, border, false), (border, bytes - border, true)] {
             let count = len.div_ceil(MIN_SAMPLE_BYTES).min(most);
             for n in 0..count {
                 let [from, to] = [n, n + 1].map(|n| start + len * n / count);
-                let sample = self.sample(sstable, from.midpoint(to))?;
-                samples.push((Sample { is_past, ..sample }, to - from));
+                parts.push((from, to, is_past));
+            }
+        }
+        let samples =
+            self.samples(sstable, parts.iter().map(|(from, to, _)| from.midpoint(*to)))?;
+        let weigh = |(sample, (from, to, is_past))| (Sample { is_past, ..sample }, to - from);
+        Ok(samples.into_iter().zip(parts).map(weigh).collect())
+    }
+
+    /// The versions that account for the bytes at these offsets. Blocks on the disk.
+    pub fn samples(
+        &self,
+        sstable: &LiveTable,
+        offsets: impl Iterator<Item = u64>,
+    ) -> Result<Vec<Sample>, EngineError> {
+        // 1. Pick the versions. Only a put of a user's key can be ended by a later version.
+        let table = sstable.open()?;
+        let (mut samples, mut puts) = (Vec::new(), Vec::new());
+        for offset in offsets {
+            let (key, trailer) = table.sample(offset, sstable.meta.bytes)?;
+            let seq = trailer >> 8;
+            let is_tombstone = trailer as u8 == ValueKind::Delete as u8;
+            let end = if key.starts_with(RESERVED_KEY_PREFIX) {
+                None
+            } else if is_tombstone {
+                Some(SequenceNumber(seq))
+            } else {
+                puts.push(samples.len());
+                first_end(self.deletes, &key, seq, None)
+            };
+            samples.push(Sample { key, seq, end, is_tombstone, is_past: false });
+        }
+
+        // 2. Search one sorted run at a time, because the indexes of all may not fit into memory.
+        for source in table_sources(self.version) {
+            let mut run = Merge::new(vec![source]);
+            for &put in &puts {
+                let Sample { key, seq, end, .. } = &mut samples[put];
+                run.seek_for_prev(key, (*seq + 1) << 8)?;
+                let next = run.key().filter(|(found, _)| found == key);
+                *end =
+                    next.map(|(_, next)| SequenceNumber(next >> 8)).into_iter().chain(*end).min();
             }
         }
         Ok(samples)
-    }
-
-    /// The version that accounts for the byte at `offset`. Blocks on the disk.
-    pub fn sample(&mut self, sstable: &LiveTable, offset: u64) -> Result<Sample, EngineError> {
-        let (key, trailer) = sstable.open()?.sample(offset, sstable.meta.bytes)?;
-        let seq = trailer >> 8;
-        let is_tombstone = trailer as u8 == ValueKind::Delete as u8;
-
-        let end = if key.starts_with(RESERVED_KEY_PREFIX) {
-            None
-        } else if is_tombstone {
-            Some(SequenceNumber(seq))
-        } else {
-            self.all.seek_for_prev(&key, (seq + 1) << 8)?;
-            let next = self.all.key().filter(|(found, _)| *found == key).map(|(_, next)| next >> 8);
-            first_end(self.deletes, &key, seq, next)
-        };
-        Ok(Sample { key, seq, end, is_tombstone, is_past: false })
     }
 }
 

@@ -29,6 +29,8 @@ use std::sync::Arc;
 const SAMPLES_PER_BUDGET: u64 = 256;
 /// The most samples of one job.
 const MAX_SAMPLES: u64 = 4_096;
+/// Bounds the memory for the keys of the samples.
+const SAMPLES_AT_ONCE: usize = 256;
 /// Closer samples would mostly find the same version again.
 const MIN_STEP_BYTES: u64 = 128;
 
@@ -64,13 +66,15 @@ impl HistorySample {
     pub fn run(self) -> Result<SequenceNumber, EngineError> {
         let step = self.budget_bytes / SAMPLES_PER_BUDGET;
         let step = step.max(self.version.bytes() / MAX_SAMPLES).max(MIN_STEP_BYTES);
-        let mut sampler = Sampler::new(&self.version, &self.deletes);
+        let sampler = Sampler::new(&self.version, &self.deletes);
         let mut ends = Vec::new();
         let mut offset = step / 2;
         for sstable in self.version.tables() {
             while offset < sstable.meta.bytes {
-                ends.extend(sampler.sample(sstable, offset)?.end);
-                offset += step;
+                let offsets = (offset..sstable.meta.bytes).step_by(step as usize);
+                let samples = sampler.samples(sstable, offsets.take(SAMPLES_AT_ONCE))?;
+                offset += step * samples.len() as u64;
+                ends.extend(samples.into_iter().filter_map(|sample| sample.end));
             }
             offset -= sstable.meta.bytes;
         }
