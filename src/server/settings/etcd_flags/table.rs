@@ -172,12 +172,12 @@ pub fn help() -> String {
     let mut refused = String::new();
     for (name, rule) in RULES {
         match rule {
-            Rule::Translated { ours, .. } => translated += &format!("  --{name:<30}{ours}\n"),
+            Rule::Translated { ours, .. } => translated += &format!("  --{name:<29} {ours}\n"),
             Rule::Refused { harmless, advice } => {
                 let unless = harmless.iter().map(|value| format!("unless `{value}`: "));
-                refused += &format!("  --{name:<30}{}{advice}\n", unless.collect::<String>());
+                refused += &format!("  --{name:<29} {}{advice}\n", unless.collect::<String>());
             }
-            Rule::Differs { warning, .. } => different += &format!("  --{name:<30}{warning}\n"),
+            Rule::Differs { warning, .. } => different += &format!("  --{name:<29} {warning}\n"),
             Rule::Ignored | Rule::Unknown => {}
         }
     }
