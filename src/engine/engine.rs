@@ -162,7 +162,7 @@ impl Engine {
         self.cx.memtables.apply(&mut self.cx.range_deletes, user, &[], internal)
     }
 
-    /// Like [`Engine::apply`], for a batch whose owner has looked up the keys of its small ranges.
+    /// Like [`Engine::apply`], but the owner has looked up the keys of the small ranges.
     /// Their tombstones share the sequence number of their operation.
     pub fn apply_with_tombstones(
         &mut self,

@@ -1,4 +1,4 @@
-//! Who may read the files of a node.
+//! The permissions of the files of a node.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

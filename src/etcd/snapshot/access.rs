@@ -149,7 +149,7 @@ impl StoredAccess {
             roles.into_iter().map(|(name, role)| (name, roles::permissions(&role))).collect();
         let mut stored = Self::default();
         stored.own.is_required = required;
-        // Logins stay on even if nobody can log in to etcd, because etcd would serve anybody.
+        // Logins stay on even if no user can log in to etcd. Otherwise, etcd serves every client.
         stored.is_enabled = required || call.view().requires_login;
         let mut locked_out = Vec::new();
         for user in users {

@@ -221,7 +221,7 @@ state_machine! {
             &mut self, index: LogIndex, term: Term, user: Option<BatchRef<'_>>,
             internal: &[InternalOp]
         ) -> Applied;
-        /// Like [`StateMachine::apply`], for a batch whose small ranges get these tombstones.
+        /// Like [`StateMachine::apply`], but the small ranges of the batch get these tombstones.
         fn apply_with_tombstones(
             &mut self, index: LogIndex, term: Term, user: BatchRef<'_>, _tombstones: &Tombstones,
             internal: &[InternalOp]

@@ -179,7 +179,7 @@ impl Requests {
         cx.replica.kick_log(cx.now);
     }
 
-    /// The entry of the new rules comes before the waiting writes get their places in the log.
+    /// Proposes the entry of the new rules, so that it precedes the waiting writes in the log.
     fn begin_rules(&mut self, cx: &mut Context) {
         let waiting = self.writes.waiting_batches();
         if let Some(consequences) = cx.replica.begin_rules(cx.now, waiting, &mut cx.out) {

@@ -13,7 +13,7 @@
 //! the entry, so the leader writes checkpoints.
 //!
 //! A leader whose disk has no room even for renewals refuses them, but remembers them. It writes no
-//! CLOCK entry, which would end their leases. It revokes only the expired leases that nobody has
+//! CLOCK entry, which would end their leases. It revokes only the expired leases that no client has
 //! tried to renew. Its successor knows nothing of these renewals, so it does not count a long time
 //! without entries.
 //!
@@ -219,7 +219,7 @@ impl LeaseClock {
         }
     }
 
-    /// The revocation of an expired lease that nobody has tried to renew, for a leader without room
+    /// Revokes an expired lease that no client has tried to renew, while the leader has no room
     /// for renewals. The nodes that wait for a round repeat it.
     fn revoke_abandoned(&mut self, core: &Core, now: Nanos) -> Option<WriteBatch> {
         let waiting = Vec::from_iter(std::mem::take(&mut self.ids));

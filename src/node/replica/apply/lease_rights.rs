@@ -1,4 +1,4 @@
-//! [`LeaseRights`]: who may revoke a lease without an owner, or attach keys to it.
+//! [`LeaseRights`]: the right to revoke a lease without an owner, or to attach keys to it.
 //!
 //! A lease has no owner if it comes from etcd, or was granted while logins were off. Its end
 //! deletes its keys, so a user must have the right to write all of them, as in etcd. The apply step

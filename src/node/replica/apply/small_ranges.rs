@@ -9,7 +9,7 @@
 //! - The entry and the state before it decide which ranges are small, so all replicas report the
 //!   same changes to watches. There is one exception. A replica that cannot read a range keeps the
 //!   range delete, because a delete must succeed over a damaged block.
-//! - Nothing is applied while a job runs, so what it reads is the state before the entry.
+//! - Nothing is applied while a job runs, so the job reads the state before the entry.
 
 use super::txn_facts::key_slice;
 use crate::replica::machine::{DiskRead, Lookup, Machine, ReadFault, SliceRange, VersionedSlice};

@@ -197,7 +197,7 @@ pub(crate) trait Writer: Retention + Background {
         user: Option<BatchRef<'_>>,
         internal: &[InternalOp],
     ) -> Applied;
-    /// Like [`Writer::apply`], for a batch whose small ranges get these tombstones.
+    /// Like [`Writer::apply`], but the small ranges of the batch get these tombstones.
     fn apply_with_tombstones(
         &mut self,
         index: LogIndex,
