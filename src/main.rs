@@ -53,7 +53,7 @@ fn run() -> i32 {
         Err(e) => e.exit(),
     };
     let warn_about_flags = || {
-        warn(given.warnings());
+        warn(&given.warnings());
         warn(&line.warnings);
     };
     let restore = match &cli.command {
@@ -73,6 +73,9 @@ fn run() -> i32 {
         Err(e) => return wrong(&e, &line),
     };
     warn(&Vec::from_iter(config.warnings().iter().map(|warning| line.reword(warning))));
+    if let Err(why) = given.check_new_directory(&OsDisk::new(), &config) {
+        return refuse(&[why]);
+    }
     server::keep_modes_of(&config.data_dir());
     if let Err(e) = etcd_dir::check_start(&OsDisk::new(), &config) {
         return code(Err(e));
@@ -136,6 +139,9 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
         Command::Restore(args) => match given.load(&disk) {
             Ok(config) => {
                 warn(config.warnings());
+                if let Err(why) = given.check_new_directory(&disk, &config) {
+                    return refuse(&[why]);
+                }
                 code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
             Err(e) => wrong(&e, line),

@@ -84,10 +84,19 @@ const ONE_FILE: [(&str, &str); 4] = [
     ("Cluster", "src/node/cluster/mod.rs"),
 ];
 
-/// The folders of `ctl`, the lowest first. All of them may also use `compat::messages`.
+/// The folders of `ctl`, the lowest first.
 const CTL_FOLDERS: [&str; 11] = [
-    "text", "process", "cli", "cluster", "keys", "bulk", "table", "admin", "inspect", "shell",
-    "compat",
+    "error_texts",
+    "text",
+    "process",
+    "cli",
+    "cluster",
+    "keys",
+    "bulk",
+    "table",
+    "admin",
+    "inspect",
+    "shell",
 ];
 
 /// As `max_width` in `rustfmt.toml`, which does not apply to comments.
@@ -361,12 +370,8 @@ impl<'a> Source<'a> {
             _ => return,
         };
 
-        let rank = |path: &[String]| match path {
-            [folder, file, ..] if folder == "compat" && file == "messages" => 0,
-            _ => match CTL_FOLDERS.iter().position(|folder| *folder == path[0]) {
-                Some(position) => position + 1,
-                None => usize::MAX,
-            },
+        let rank = |path: &[String]| {
+            CTL_FOLDERS.iter().position(|folder| *folder == path[0]).unwrap_or(usize::MAX)
         };
         if let (Some(own), Some(used)) = (self.module.get(1), from_root.first())
             && rank(from_root) > rank(&self.module[1..])
@@ -687,9 +692,9 @@ fn planted_uses_of_higher_ctl_folders_are_caught() {
     assert_caught("src/ctl/cli/args.rs", "use crate::admin::members::NodeAt;", "above it");
     assert_caught("src/ctl/cli/args.rs", "use crate::members::NodeAt;", "above it");
     assert_caught("src/ctl/cli/args.rs", "use super::super::table;", "above it");
-    assert_caught("src/ctl/text/output.rs", "use crate::compat::survey;", "above it");
-    assert_caught("src/ctl/compat/messages.rs", "use crate::text::output;", "above it");
-    assert_fine("src/ctl/keys/data.rs", "use crate::{compat::messages, text}; use std::fs;");
+    assert_caught("src/ctl/text/output.rs", "use crate::shell::repl;", "above it");
+    assert_caught("src/ctl/error_texts.rs", "use crate::text::output;", "above it");
+    assert_fine("src/ctl/keys/data.rs", "use crate::{error_texts, text}; use std::fs;");
 }
 
 #[test]

@@ -26,7 +26,7 @@
 //!   format.
 //! - [`breakdown`]: where the time of one request went.
 //! - [`region`]: ranges of keys with a Raft group each, and the map from keys to them.
-//! - [`text_reader`]: text files with a byte-order mark or in UTF-16.
+//! - `text_reader`: decodes text files.
 //! - [`txn`]: transactions, whose compares select the operations that are executed.
 //! - [`units`]: sizes and durations as people write them.
 //! - `variables`: environment variables that look like settings but are not.
@@ -79,6 +79,7 @@ pub mod recorder;
 pub mod region;
 #[doc(hidden)]
 pub mod shell;
+#[cfg(feature = "full")]
 pub mod text_reader;
 #[doc(hidden)]
 pub mod timeline;
@@ -103,7 +104,7 @@ pub use membership_history::MembershipHistory;
 #[cfg(feature = "full")]
 pub use nearest::nearest;
 #[cfg(feature = "full")]
-pub use variables::ignored_variables;
+pub use variables::{IgnoredVariable, ignored_variables};
 
 /// The version of the programs and the library.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,168 +1,135 @@
-//! Text files as editors, spreadsheets, and Windows save them: with a byte-order mark, or in
-//! UTF-16.
+//! The one place where the bytes of a file become text.
+//!
+//! A byte-order mark names the encoding. Without one, the caller names it. Nothing is guessed, and
+//! invalid bytes are an error. Line ends stay as they are.
 //!
 //! ```
-//! use beachdb_base::text_reader::TextReader;
-//! use std::io::Read;
+//! use beachdb_base::text_reader::{Decoding, decode};
 //!
 //! let saved_by_notepad = b"\xff\xfek\0\t\0v\0";
-//! let mut text = String::new();
-//! TextReader::new(&saved_by_notepad[..]).read_to_string(&mut text)?;
-//! assert_eq!(text, "k\tv");
-//! # std::io::Result::Ok(())
+//! assert_eq!(decode(saved_by_notepad, Decoding::UTF_8).unwrap(), "k\tv");
 //! ```
-//!
-//! A file without a mark passes through unchanged, whatever its bytes are. Line ends are not
-//! changed either: [`line()`] removes them.
 
-use std::io::{self, Read};
+use encoding_rs::{Decoder, DecoderResult, Encoding};
+use std::io::{self, BufRead, BufReader, Read};
 
-/// Bytes that are read from the source at once.
-const CHUNK_BYTES: usize = 8 << 10;
-/// Bytes that a file's encoding is recognized by.
-const MARK_BYTES: usize = 4;
+const BUFFER_BYTES: usize = 64 << 10;
 
-/// Removes the end of a line: `\n`, `\r\n`, or a last `\r` before the end of the file.
-#[must_use]
-pub fn line(bytes: &[u8]) -> &[u8] {
-    let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-    bytes.strip_suffix(b"\r").unwrap_or(bytes)
-}
-
-/// How the bytes of a file stand for text.
+/// How to read a file that has no byte-order mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Encoding {
-    /// UTF-8, or bytes that are no text.
-    Plain,
-    Utf16 {
-        big_endian: bool,
-    },
+pub enum Decoding {
+    /// It is text in this encoding.
+    Text(&'static Encoding),
+    /// It may have any bytes, which pass through unchanged.
+    Bytes,
 }
 
-/// Reads a file as UTF-8: it removes the byte-order mark and converts UTF-16.
-///
-/// What cannot be converted is an error of the kind [`io::ErrorKind::InvalidData`] that names the
-/// encoding and what to do.
-#[derive(Debug)]
+impl Decoding {
+    /// The default for all files.
+    pub const UTF_8: Self = Self::Text(&encoding_rs::UTF_8_INIT);
+}
+
+/// Decodes a whole file. An error names the line. With [`Decoding::Bytes`], each byte that is not
+/// UTF-8 becomes U+FFFD.
+pub fn decode(bytes: &[u8], decoding: Decoding) -> Result<String, String> {
+    let mut text = Vec::new();
+    if let Err(error) = TextReader::new(bytes, decoding).read_to_end(&mut text) {
+        let line = 1 + text.iter().filter(|byte| **byte == b'\n').count();
+        return Err(format!("line {line}: {error}; save the file as UTF-8"));
+    }
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+/// Reads a file as UTF-8, without its byte-order mark. It returns all valid text before it fails
+/// with [`io::ErrorKind::InvalidData`].
 pub struct TextReader<R> {
-    inner: R,
-    /// `None` until the first read.
-    encoding: Option<Encoding>,
-    /// Read from `inner` and not converted yet: with UTF-16, at most half a character after each
-    /// conversion.
-    raw: Vec<u8>,
-    /// Converted, and returned up to `taken`.
-    ready: Vec<u8>,
+    input: BufReader<R>,
+    decoding: Decoding,
+    /// `None` before the first read, and while bytes pass through.
+    decoder: Option<Decoder>,
+    has_begun: bool,
+    /// The decoded text, which was returned up to `taken`.
+    text: Vec<u8>,
     taken: usize,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Reading,
+    Ended,
+    Invalid,
 }
 
 impl<R: Read> TextReader<R> {
-    /// Reads from `inner`. Nothing is read before the first call of [`Read::read`].
-    pub fn new(inner: R) -> Self {
-        Self { inner, encoding: None, raw: Vec::new(), ready: Vec::new(), taken: 0 }
-    }
-
-    /// Reads up to `bytes` more into `raw`; returns whether the source has ended.
-    fn read_raw(&mut self, bytes: usize) -> io::Result<bool> {
-        let read = self.inner.by_ref().take(bytes as u64).read_to_end(&mut self.raw)?;
-        Ok(read < bytes)
-    }
-
-    /// Recognizes the encoding by the first bytes, and removes the mark.
-    fn recognize(&mut self) -> io::Result<Encoding> {
-        // Two bytes are enough for most text. A program may send a short line and wait for an
-        // answer to it.
-        let ended = self.read_raw(2)?;
-        if !ended && matches!(self.raw[..], [0 | 0xef | 0xfe | 0xff, _] | [_, 0]) {
-            self.read_raw(MARK_BYTES - 2)?;
+    /// Nothing is read before the first call of [`Read::read`].
+    pub fn new(input: R, decoding: Decoding) -> Self {
+        Self {
+            input: BufReader::with_capacity(BUFFER_BYTES, input),
+            decoding,
+            decoder: None,
+            has_begun: false,
+            text: Vec::new(),
+            taken: 0,
+            state: State::Reading,
         }
-        let (encoding, mark_bytes) = match self.raw[..] {
-            [0xff, 0xfe, 0, 0] | [0, 0, 0xfe, 0xff] => {
-                return Err(invalid("the text is UTF-32: save it as UTF-8"));
-            }
-            [0xef, 0xbb, 0xbf, ..] => (Encoding::Plain, 3),
-            [0xff, 0xfe, ..] => (Encoding::Utf16 { big_endian: false }, 2),
-            [0xfe, 0xff, ..] => (Encoding::Utf16 { big_endian: true }, 2),
-            [a, 0, b, 0] | [0, a, 0, b] if a != 0 && b != 0 => {
-                let why = "the text looks like UTF-16 without a byte-order mark: save it as UTF-8";
-                return Err(invalid(why));
-            }
-            _ => (Encoding::Plain, 0),
+    }
+
+    fn begin(&mut self) -> io::Result<()> {
+        let head = self.input.fill_buf()?;
+        let marked = Encoding::for_bom(head).map(|(encoding, _)| encoding);
+        self.decoder = match self.decoding {
+            Decoding::Text(encoding) => Some(encoding.new_decoder()),
+            Decoding::Bytes => marked.map(Encoding::new_decoder),
         };
-        self.raw.drain(..mark_bytes);
-        Ok(encoding)
-    }
-
-    /// Converts the complete characters in `raw` into `ready`.
-    fn convert(&mut self, big_endian: bool, ended: bool) -> io::Result<()> {
-        let units: Vec<u16> = self
-            .raw
-            .chunks_exact(2)
-            .map(|pair| match big_endian {
-                true => u16::from_be_bytes([pair[0], pair[1]]),
-                false => u16::from_le_bytes([pair[0], pair[1]]),
-            })
-            .collect();
-        // The second half of a character may be in the next chunk.
-        let is_cut = !ended && units.last().is_some_and(|unit| (0xd800..0xdc00).contains(unit));
-        let whole = units.len() - usize::from(is_cut);
-        for decoded in char::decode_utf16(units[..whole].iter().copied()) {
-            let character = decoded.map_err(|e| {
-                let unit = e.unpaired_surrogate();
-                invalid(&format!("the text is damaged UTF-16: {unit:#06x} is not a character"))
-            })?;
-            let mut utf8 = [0; 4];
-            self.ready.extend_from_slice(character.encode_utf8(&mut utf8).as_bytes());
-        }
-        self.raw.drain(..2 * whole);
-        if ended && !self.raw.is_empty() {
-            return Err(invalid("the UTF-16 text ends within a character and may be truncated"));
-        }
+        self.has_begun = true;
         Ok(())
     }
 }
 
 impl<R: Read> Read for TextReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let encoding = match self.encoding {
-            Some(encoding) => encoding,
-            None => {
-                let recognized = self.recognize()?;
-                self.encoding = Some(recognized);
-                recognized
-            }
-        };
-        if self.taken == self.ready.len() && !into.is_empty() {
-            self.ready.clear();
-            self.taken = 0;
-            match encoding {
-                Encoding::Plain if self.raw.is_empty() => return self.inner.read(into),
-                Encoding::Plain => self.ready.append(&mut self.raw),
-                Encoding::Utf16 { big_endian } => {
-                    let ended = self.read_raw(CHUNK_BYTES)?;
-                    self.convert(big_endian, ended)?;
-                }
-            }
+        let is_first = !self.has_begun;
+        if is_first {
+            self.begin()?;
         }
-        let read = (&self.ready[self.taken..]).read(into)?;
+        let Some(decoder) = &mut self.decoder else { return self.input.read(into) };
+
+        while self.taken == self.text.len() && self.state == State::Reading {
+            let bytes = self.input.fill_buf()?;
+            let is_last = bytes.is_empty();
+            self.text.resize(BUFFER_BYTES.min(3 * bytes.len() + 16), 0);
+            let (result, read, written) =
+                decoder.decode_to_utf8_without_replacement(bytes, &mut self.text, is_last);
+            self.input.consume(read);
+            self.text.truncate(written);
+            self.taken = 0;
+            self.state = match result {
+                DecoderResult::Malformed(..) => State::Invalid,
+                DecoderResult::InputEmpty if is_last => State::Ended,
+                _ => State::Reading,
+            };
+        }
+
+        // UTF-16 without a mark is often valid UTF-8, but no text begins with a NUL character.
+        if is_first && self.text.iter().take(2).any(|byte| *byte == 0) {
+            let why =
+                "the text has NUL characters, like UTF-32, or UTF-16 without a byte-order mark";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        if self.taken == self.text.len() && self.state == State::Invalid {
+            let why = format!("the text is not valid {}", decoder.encoding().name());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        let read = (&self.text[self.taken..]).read(into)?;
         self.taken += read;
         Ok(read)
     }
 }
 
-fn invalid(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn read(bytes: &[u8]) -> Result<Vec<u8>, String> {
-        let mut out = Vec::new();
-        TextReader::new(bytes).read_to_end(&mut out).map_err(|e| e.to_string())?;
-        Ok(out)
-    }
 
     fn utf16(text: &str, big_endian: bool) -> Vec<u8> {
         let units = std::iter::once(0xfeff).chain(text.encode_utf16());
@@ -171,59 +138,56 @@ mod tests {
 
     #[test]
     fn text_is_the_same_in_every_encoding() {
-        // Characters of one and two units, at every position of a chunk's end.
+        // Characters of one and two units, at every position of a buffer's end.
         for ahead in 0..3 {
-            let text = "a".repeat(ahead) + &"k\tKöln 🏖\r\n".repeat(2000);
-            assert_eq!(read(text.as_bytes()).unwrap(), text.as_bytes());
-            assert_eq!(read(format!("\u{feff}{text}").as_bytes()).unwrap(), text.as_bytes());
-            assert_eq!(read(&utf16(&text, false)).unwrap(), text.as_bytes());
-            assert_eq!(read(&utf16(&text, true)).unwrap(), text.as_bytes());
+            let text = "a".repeat(ahead) + &"k\tKöln 🏖\r\n".repeat(9000);
+            let marked = format!("\u{feff}{text}").into_bytes();
+            for file in [text.clone().into(), marked, utf16(&text, false), utf16(&text, true)] {
+                for decoding in [Decoding::UTF_8, Decoding::Bytes] {
+                    assert!(decode(&file, decoding).unwrap() == text);
+                }
+            }
         }
-        assert_eq!(read(&utf16("", true)).unwrap(), b"");
+        let czech = Decoding::Text(encoding_rs::WINDOWS_1250);
+        assert_eq!(decode(b"Dvo\xf8\xe1k", czech).unwrap(), "Dvořák");
+        assert_eq!(decode(&utf16("ř", true), czech).unwrap(), "ř");
     }
 
     #[test]
-    fn bytes_without_a_mark_are_unchanged() {
-        for bytes in [&b""[..], b"a", b"a\0", b"\xff", b"\xef\xbb", b"a\0\0\0b", b"\xe4\xf6\t\xfc"]
-        {
-            assert_eq!(read(bytes).unwrap(), bytes, "{bytes:?}");
-        }
-    }
-
-    #[test]
-    fn short_lines_are_returned_before_the_next_one() {
-        let mut read = Vec::new();
-        // A reader that would wait fails here.
-        let mut text = TextReader::new((&b"ls\n"[..]).chain(Waits));
-        while read.len() < 3 {
-            let mut byte = [0];
-            text.read_exact(&mut byte).unwrap();
-            read.push(byte[0]);
-        }
-        assert_eq!(read, b"ls\n");
-    }
-
-    struct Waits;
-
-    impl Read for Waits {
-        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
-            Err(io::ErrorKind::WouldBlock.into())
+    fn bytes_pass_through_only_on_request() {
+        for bytes in [&b"a\0"[..], b"\xff", b"\xef\xbb", b"\xe4\xf6\t\xfc", b"\xff\xf0k\0\t"] {
+            let mut read = Vec::new();
+            TextReader::new(bytes, Decoding::Bytes).read_to_end(&mut read).unwrap();
+            assert_eq!(read, bytes);
+            assert!(decode(bytes, Decoding::UTF_8).is_err(), "{bytes:?}");
         }
     }
 
     #[test]
-    fn damaged_text_names_its_encoding() {
-        assert!(read(b"\xff\xfe\0\0a\0\0\0").unwrap_err().contains("UTF-32"));
-        assert!(read(b"k\0\t\0v\0").unwrap_err().contains("without a byte-order mark"));
-        assert!(read(b"\xff\xfek\0\t").unwrap_err().contains("truncated"));
-        assert!(read(b"\xff\xfe\x3c\xd8").unwrap_err().contains("0xd83c"), "half a character");
+    fn error_names_the_line_and_the_encoding() {
+        for (bytes, cause) in [
+            (&b"a\nb\nK\xf6ln\n"[..], "line 3: the text is not valid UTF-8"),
+            (b"\xff\xfek\0\t", "not valid UTF-16LE"),
+            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+            (b"k\0\t\0v\0", "without a byte-order mark"),
+        ] {
+            let why = decode(bytes, Decoding::UTF_8).unwrap_err();
+            assert!(why.contains(cause), "{why}");
+        }
     }
 
     #[test]
-    fn a_line_has_no_end() {
-        for ended in [&b"k\tv"[..], b"k\tv\n", b"k\tv\r\n", b"k\tv\r"] {
-            assert_eq!(line(ended), b"k\tv");
+    fn short_line_is_returned_before_the_next_one() {
+        struct Waits;
+        impl Read for Waits {
+            fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+                Err(io::ErrorKind::WouldBlock.into())
+            }
         }
-        assert_eq!(line(b"v\r\r\n"), b"v\r");
+        let mut line = [0; 3];
+        TextReader::new((&b"ls\n"[..]).chain(Waits), Decoding::UTF_8)
+            .read_exact(&mut line)
+            .unwrap();
+        assert_eq!(&line, b"ls\n");
     }
 }

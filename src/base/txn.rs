@@ -143,6 +143,12 @@ pub struct Compare {
     pub is: CompareIs,
 }
 
+impl From<Compare> for Vec<Compare> {
+    fn from(compare: Compare) -> Self {
+        vec![compare]
+    }
+}
+
 /// The compared property of a key, with the operand.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CompareTarget {

@@ -6,23 +6,45 @@
 //! `BEACHD_PORT_7400_TCP_ADDR`, and the like. They deserve no warning.
 
 use super::nearest;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::fmt;
 
 /// Other prefixes of variables that users may expect instead of the program's own.
 const OTHER_PREFIXES: [&str; 2] = ["BEACHDB_", "BEACH_"];
 
-/// A sentence for each variable that is ignored although it looks like a setting of this program,
-/// whose variables begin with `prefix`.
+/// A variable that is ignored, although it looks like a setting.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IgnoredVariable {
+    name: String,
+    /// The variable whose name is nearly the same.
+    meant: Option<String>,
+    /// The program would have another setting if this variable had the meant name.
+    pub is_misspelled: bool,
+}
+
+impl fmt::Display for IgnoredVariable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the environment variable {} is ignored because it is not a setting", self.name)?;
+        self.meant.iter().try_for_each(|meant| write!(f, "; did you mean {meant}?"))
+    }
+}
+
+/// The ignored variables of a program whose variables begin with `prefix`. `has_flag` returns
+/// whether the command line has a flag, which takes precedence over its variable.
 pub fn ignored_variables(
     prefix: &str,
     program: &clap::Command,
+    has_flag: impl Fn(&clap::Arg) -> bool,
     variables: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Vec<String> {
-    let known = program.get_arguments().filter_map(clap::Arg::get_env);
-    let known: BTreeSet<String> = known.map(|name| name.to_string_lossy().into_owned()).collect();
-    let mut warnings = Vec::new();
-    for (name, value) in variables {
+) -> Vec<IgnoredVariable> {
+    let name_of = |flag: &clap::Arg| Some(flag.get_env()?.to_string_lossy().into_owned());
+    let known: BTreeSet<String> = program.get_arguments().filter_map(name_of).collect();
+    let overridden = program.get_arguments().filter(|flag| has_flag(flag));
+    let overridden: BTreeSet<String> = overridden.filter_map(name_of).collect();
+    let variables = BTreeMap::from_iter(variables);
+    let mut ignored = Vec::new();
+    for (name, value) in &variables {
         let (Some(name), value) = (name.to_str(), value.to_string_lossy()) else { continue };
         if known.contains(name) {
             continue;
@@ -43,13 +65,13 @@ pub fn ignored_variables(
                 }
             },
         };
-        let meant = meant.map(|name| format!("; did you mean {name}?")).unwrap_or_default();
-        warnings.push(format!(
-            "the environment variable {name} is ignored because it is not a setting{meant}"
-        ));
+        let is_misspelled = meant.as_ref().is_some_and(|meant| {
+            let actual = variables.get(&OsString::from(meant));
+            !overridden.contains(meant) && actual.is_none_or(|actual| *actual != *value)
+        });
+        ignored.push(IgnoredVariable { name: name.to_owned(), meant, is_misspelled });
     }
-    warnings.sort();
-    warnings
+    ignored
 }
 
 /// Whether Kubernetes or Docker set the variable for a service: `SERVICE_HOST`, `SERVICE_PORT`,
@@ -77,7 +99,8 @@ mod tests {
         let known = known.map(|name| clap::Arg::new(name).long(name).env(name));
         let program = clap::Command::new("beachd").args(known);
         let variables = variables.iter().map(|(name, value)| (name.into(), value.into()));
-        ignored_variables("BEACHD_", &program, variables)
+        let ignored = ignored_variables("BEACHD_", &program, |_| false, variables);
+        ignored.iter().map(ToString::to_string).collect()
     }
 
     #[test]

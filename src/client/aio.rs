@@ -32,10 +32,11 @@
 //! leader alone never leaves an outcome unknown.
 //!
 //! - After a lost reply, the error is [`ClientError::Unknown`] if the call times out, the session
-//!   is evicted, or the cluster is replaced. The client never retries such a write in a new
-//!   session. Other writes open a new session if necessary.
+//!   is evicted, or the cluster is gone. The client never retries such a write in a new session.
+//!   Other writes open a new session if necessary.
 //! - A session has a window of 256 writes, counted from its oldest unfinished one. Further writes
-//!   wait in the order of their arrival, until their timeout.
+//!   wait in the order of their arrival, until their timeout. A write that the cluster keeps
+//!   refusing does not count.
 //! - Concurrent writes may be applied in any order. Use one batch or transaction, or await each
 //!   write before the next one.
 //!
@@ -64,7 +65,8 @@
 //! connections, with about 500 on each. Lease renewals have their own connection. [`Scan`],
 //! [`Watch`], and [`Observer`] implement `futures_core::Stream`. A stream fetches its next page
 //! only when its reader has taken the last one. So a slow reader delays no other call, and holds at
-//! most one page.
+//! most one page. A scan stays with the node of its first page. The timers of all clients run on
+//! one background thread.
 
 mod call;
 mod cleanups;

@@ -17,7 +17,8 @@
 
 use crate::blocking::block_on;
 use crate::core::election::Succession;
-use crate::{Client, ClientError, Lock};
+use crate::core::lock::Contest;
+use crate::{Client, ClientError, Contender, Lock};
 use beachdb_base::txn::Entry;
 use std::time::Duration;
 
@@ -57,7 +58,8 @@ impl Election {
         value: &[u8],
         ttl: Duration,
     ) -> Result<Leader, ClientError> {
-        client.contend(&self.name, value, ttl)?.acquire(client).map(Leader)
+        let joined = block_on(client.core.contend(Contest::Election, &self.name, value, ttl))?;
+        Contender::new(joined).acquire(client).map(Leader)
     }
 
     /// Like [`Election::campaign`], but withdraws and returns `None` after `wait`.
@@ -68,7 +70,7 @@ impl Election {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Leader>, ClientError> {
-        Ok(client.try_lock_with(&self.name, value, ttl, wait)?.map(Leader))
+        Ok(client.try_lock_with(Contest::Election, &self.name, value, ttl, wait)?.map(Leader))
     }
 
     /// The key and the value of the present leader, if there is one. [`Entry::created`] is its

@@ -19,6 +19,12 @@ pub fn router_in(options: ClientOptions, home: &Home) -> Result<Regions, ClientE
     Regions::in_cluster(options, home)
 }
 
+/// The uid of the cluster to which `client` is connected.
+#[must_use]
+pub fn cluster_uid(client: &Client) -> beachdb_base::ClusterUid {
+    client.core.cluster_uid()
+}
+
 /// Asks one node about itself. A node that waits to be added knows no users and no uid, and refuses
 /// both with `BUSY`. It is then asked again without them.
 pub fn ask_node<T>(

@@ -89,16 +89,16 @@
 //! # Which cluster
 //!
 //! A client remembers the uid of the first cluster that answers, and skips the nodes of other
-//! clusters. It never leaves its cluster while that cluster answers at a known address. It also
-//! stays while such an address accepts connections without replying. Otherwise it moves in two
-//! cases, and logs a warning:
+//! clusters.
 //!
-//! - A restored or recovered copy of its cluster answers at a known address. Sessions, leases, and
-//!   locks continue, unless the new cluster has lost them.
-//! - An unrelated cluster answers at every configured endpoint, for example a rebuilt node.
-//!   Sessions, watches, scans, leases, and locks end with `WRONG_CLUSTER`.
+//! - If an unrelated cluster answers at every configured endpoint, calls fail with
+//!   `WRONG_CLUSTER`. An example is a node that has started on an empty directory. Watches, scans,
+//!   leases, and locks then end. Calls succeed again when the client's cluster returns.
+//! - The client follows a restored or recovered copy of its cluster, and logs a warning. It does so
+//!   only if no known address answers as the old cluster, or accepts connections without replying.
+//!   Sessions, leases, and locks continue, unless the copy has lost them.
 //!
-//! To forbid both moves, put the cluster's uid into [`ClientOptions::cluster`].
+//! To forbid this move, put the cluster's uid into [`ClientOptions::cluster`].
 //!
 //! # Several threads
 //!
@@ -283,7 +283,6 @@ impl Client {
         if let Err(attempt) = block_on(core.ensure_connected(Subject::Node, core.deadline())) {
             return Err(core.failure(attempt, Effect::NotApplied));
         }
-        core.last_used = core.home.lineage();
         Ok(client)
     }
 

@@ -23,13 +23,14 @@
 //!
 //! Invariants:
 //! - A contender holds the lock only after a linearizable read has found its key, and no older one.
+//! - A contender loses its place if another client deletes or overwrites its key.
 //! - A contender has a lease of its own, and leaves by revoking it. So a put that arrives late
 //!   cannot create its key again, and a revocation that fails only delays the next holder by the
 //!   TTL.
 
 use crate::blocking::{Blocking, block_on};
 use crate::core::lease::KeptLease;
-use crate::core::lock::Place;
+use crate::core::lock::{Contest, Place};
 use crate::{Client, ClientError, Lease};
 use beachdb_base::txn::Compare;
 use std::time::Duration;
@@ -63,17 +64,19 @@ impl Client {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        self.try_lock_with(name, b"", ttl, wait)
+        self.try_lock_with(Contest::Lock, name, b"", ttl, wait)
     }
 
     pub(super) fn try_lock_with(
         &mut self,
+        contest: Contest,
         name: &[u8],
         value: &[u8],
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        Ok(block_on(self.core.try_lock(name, value, ttl, wait))?.map(Contender::new).map(Lock))
+        let held = block_on(self.core.try_lock(contest, name, value, ttl, wait))?;
+        Ok(held.map(Contender::new).map(Lock))
     }
 
     /// Joins the queue for the lock `name` without waiting. The key of the contender gets `value`.
@@ -83,12 +86,12 @@ impl Client {
         value: &[u8],
         ttl: Duration,
     ) -> Result<Contender, ClientError> {
-        block_on(self.core.contend(name, value, ttl)).map(Contender::new)
+        block_on(self.core.contend(Contest::Lock, name, value, ttl)).map(Contender::new)
     }
 }
 
 impl Contender {
-    fn new((lease, place): (KeptLease<Blocking>, Place)) -> Self {
+    pub(super) fn new((lease, place): (KeptLease<Blocking>, Place)) -> Self {
         Self { lease: Lease(lease), place }
     }
 
@@ -137,15 +140,14 @@ impl Lock {
         &self.0.lease
     }
 
-    /// A compare that holds only while this holder has the lock. A transaction with it is safe,
+    /// The compares that hold only while this holder has the lock. A transaction with them is safe,
     /// however late it arrives.
     #[must_use]
-    pub fn guard(&self) -> Compare {
+    pub fn guard(&self) -> Vec<Compare> {
         self.0.place.guard()
     }
 
-    /// Asks the cluster whether this holder still has the lock. Unlike the lease, this also finds
-    /// that another client has deleted the key.
+    /// Asks the cluster whether this holder still has the lock.
     pub fn verify(&self, client: &mut Client) -> Result<bool, ClientError> {
         self.commit_guarded(client, None)
     }
@@ -161,8 +163,8 @@ impl Lock {
         client: &mut Client,
         value: Option<&[u8]>,
     ) -> Result<bool, ClientError> {
-        let (txn, mut lineage) = (self.0.place.guarded(value), self.0.lease.0.lineage());
-        Ok(block_on(client.core.within(&mut lineage).commit(&txn))?.succeeded)
+        client.core.accept_handle(self.0.lease.0.home())?;
+        Ok(block_on(client.core.commit(&self.0.place.guarded(value)))?.succeeded)
     }
 
     pub(super) fn lost(&self) -> ClientError {

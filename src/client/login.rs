@@ -3,10 +3,9 @@
 
 use beachdb_base::access::Token;
 use beachdb_base::character::show_character;
-use beachdb_base::text_reader::TextReader;
+use beachdb_base::text_reader::{Decoding, decode};
 use beachdb_env::os::{OsDisk, path_parser};
 use beachdb_env::{Disk, IoError, OpenMode};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// A longer file is not accepted as a token file.
@@ -101,9 +100,7 @@ fn read(path: &Path) -> Result<Token, LoginError> {
 
 /// The token in a file's text, whatever encoding and line ends an editor gave it.
 fn token(bytes: &[u8]) -> Result<Token, String> {
-    let mut text = Vec::new();
-    TextReader::new(bytes).read_to_end(&mut text).map_err(|e| e.to_string())?;
-    let text = str::from_utf8(&text).map_err(|_| "the file is not text".to_owned())?;
+    let text = &decode(bytes, Decoding::UTF_8)?;
     Token::parse(text).ok_or_else(|| {
         let found = text.trim().chars().find(|c| !c.is_ascii_graphic());
         match found.map(show_character) {
@@ -136,8 +133,8 @@ mod tests {
             (b"secret\nother\n", "U+000A"),
             (b"s\0e\0c\0r\0", "without a byte-order mark"),
             ("\u{201c}secret\u{201d}".as_bytes(), "U+201C"),
-            (b"\xff\xfe\xff", "truncated"),
-            (b"secret\xff", "not text"),
+            (b"\xff\xfe\xff", "not valid UTF-16"),
+            (b"secret\xff", "not valid UTF-8"),
         ] {
             let error = token(bytes).unwrap_err();
             assert!(error.contains(why) && !error.contains("secret"), "{error}");

@@ -34,7 +34,6 @@ use crate::blocking::block_on;
 use crate::core::connect::Subject;
 use crate::core::connection::{Broken, Unanswered};
 use crate::core::deadline::Limits;
-use crate::core::lineage::Lineage;
 use crate::{Client, ClientError, Written};
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -75,8 +74,6 @@ pub struct Pipeline<'c> {
     /// The node is not the leader, or is shutting down. The pipeline moves to another node after
     /// the writes in flight are answered.
     leaving: bool,
-    /// The cluster of a session's writes. It is empty for plain writes.
-    lineage: Lineage,
     done: VecDeque<(Ticket, Result<Written, ClientError>)>,
 }
 
@@ -91,7 +88,6 @@ impl<'c> Pipeline<'c> {
             bytes: 0,
             buffer: Vec::new(),
             leaving: false,
-            lineage: Lineage::default(),
             done: VecDeque::new(),
         }
     }
@@ -129,16 +125,6 @@ impl<'c> Pipeline<'c> {
         self.client
     }
 
-    /// Makes the writes fail with `WRONG_CLUSTER` outside `lineage`.
-    pub(super) fn stay_in(&mut self, lineage: Lineage) {
-        self.lineage = lineage;
-    }
-
-    /// The argument of [`Pipeline::stay_in`], with the descendants that were used since.
-    pub(super) fn lineage(&self) -> Lineage {
-        self.lineage.clone()
-    }
-
     /// As [`Pipeline::submit`], with a deadline of its own.
     pub(super) fn submit_until(
         &mut self,
@@ -157,7 +143,6 @@ impl<'c> Pipeline<'c> {
             }
         }
         let request = Request::Write { opcode: Opcode::Write, batch };
-        self.client.core.within(&mut self.lineage).check_lineage(&request)?;
         let flags = self.client.core.flags_of(&request);
 
         let connection =

@@ -128,8 +128,7 @@ impl Regions {
     }
 
     /// Whether writes use a [`Session`], which is the default. Each region's session begins with
-    /// the first write there. The router replaces it when plain requests move to an [unrelated
-    /// cluster](crate#which-cluster), but never resends a write that may have been applied.
+    /// the first write there.
     pub const fn set_exactly_once(&mut self, on: bool) {
         self.is_exactly_once = on;
     }
@@ -178,7 +177,6 @@ impl Regions {
             if !self.is_fixed {
                 client.core.binding = Some(Binding::to(region));
                 client.core.home = self.cluster.clone();
-                client.core.has_mapped_endpoints = true;
             }
             client.explain(self.explains);
             self.clients.insert(region, client);
@@ -280,14 +278,8 @@ impl Regions {
             let mut session = client.resume_session(state);
             let outcome = call(&mut session);
             let state = session.suspend();
-            // For the caller this is a plain write, which follows the client to a new cluster.
-            let is_unsent = |error: &ClientError| {
-                error.code() == Some(ErrorCode::WrongCluster) && error.effect() != Effect::Unknown
-            };
-            if !outcome.as_ref().is_err_and(is_unsent) {
-                self.sessions.insert(region, state);
-                return outcome;
-            }
+            self.sessions.insert(region, state);
+            return outcome;
         }
 
         let begin = |client: &mut Client| client.session().map(Session::suspend);

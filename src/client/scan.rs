@@ -1,7 +1,6 @@
 //! All keys of a range or prefix at one moment, fetched page by page.
 
 use crate::blocking::block_on;
-use crate::core::lineage::Lineage;
 use crate::core::scan::{Page, Pager};
 use crate::{Client, ClientError, Regions, Staleness};
 use beachdb_base::{RegionId, SequenceNumber};
@@ -67,9 +66,8 @@ pub(super) fn read_page(
     client: &mut Client,
     request: &ScanRequest<'_>,
     is_stale: bool,
-    lineage: &mut Lineage,
 ) -> Result<Page, ClientError> {
-    block_on(client.core.within(lineage).read_page(request, is_stale))
+    block_on(client.core.read_page(request, is_stale))
 }
 
 impl<'c> Scan<'c> {
@@ -135,8 +133,8 @@ impl<'c> Scan<'c> {
             Source::Client(client) => block_on(self.pager.fetch(&mut client.core)),
             Source::Regions(regions) => {
                 let is_stale = self.pager.options().stale;
-                let (request, lineage) = self.pager.request();
-                let outcome = regions.scan_page(&request, is_stale, &mut self.snapshots, lineage);
+                let outcome =
+                    regions.scan_page(&self.pager.request(), is_stale, &mut self.snapshots);
                 self.pager.accept(outcome)
             }
         };

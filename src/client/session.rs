@@ -36,8 +36,7 @@
 use crate::blocking::{Progress, block_on};
 use crate::core::call::BACKOFF;
 use crate::core::keys::{Outcome, Write, check_batch};
-use crate::core::lineage::Lineage;
-use crate::core::session::{Ending, Open, Verdict};
+use crate::core::session::{Open, Verdict};
 use crate::{Client, ClientError, Ticket, Written};
 use beachdb_base::Nanos;
 use beachdb_base::backoff::Backoff;
@@ -55,6 +54,8 @@ pub use crate::core::session::SessionState;
 pub struct Session<'c> {
     client: &'c mut Client,
     state: SessionState,
+    /// The sessions of the other regions to which the client was redirected.
+    parked: Vec<SessionState>,
 }
 
 /// # Exactly-once writes
@@ -63,13 +64,13 @@ impl Client {
     /// thousand of them and drops the one unused the longest: use one for many writes.
     pub fn session(&mut self) -> Result<Session<'_>, ClientError> {
         let deadline = self.core.deadline();
-        let state = block_on(self.core.register(Lineage::default(), deadline))?;
+        let state = block_on(self.core.register(deadline))?;
         Ok(self.resume_session(state))
     }
 
     /// Continues a session that was [suspended](Session::suspend).
     pub const fn resume_session(&mut self, state: SessionState) -> Session<'_> {
-        Session { client: self, state }
+        Session { client: self, state, parked: Vec::new() }
     }
 }
 
@@ -123,22 +124,20 @@ impl Session<'_> {
     }
 
     pub(super) fn send<T: Outcome>(&mut self, mut write: Write<'_>) -> Result<T, ClientError> {
+        self.client.core.accept_handle(&self.state.home)?;
         let mut open = Open::new(self.state.begin(), &self.client.core);
         let outcome = loop {
-            let (sequence, mut lineage) = (open.sequence, std::mem::take(&mut self.state.lineage));
-            let number = |batch: &mut WriteBatch| self.state.number(sequence, batch);
+            self.state.number(open.sequence, write.batch.to_mut());
             let core = &mut self.client.core;
-            let ending =
-                block_on(core.write_in_session(&mut write, &mut open, &mut lineage, number));
-            self.state.lineage = lineage;
-
-            match ending {
-                Ending::Done(outcome) => break outcome,
-                Ending::Evicted(endpoint) => match self.register_again(open.deadline) {
-                    Ok(state) => {
-                        self.state = state;
-                        open.sequence = self.state.begin();
+            match open.judge(block_on(core.try_write(&write, open.deadline))) {
+                Verdict::Done(outcome) => break outcome,
+                Verdict::Again(error) => {
+                    if let Err(error) = block_on(core.pause_before_retry(&mut open, &error)) {
+                        break Err(error);
                     }
+                }
+                Verdict::NewSession(endpoint) => match self.replace(open.deadline) {
+                    Ok(()) => open.sequence = self.state.begin(),
                     Err(e) => break Err(evicted(endpoint, &e)),
                 },
             }
@@ -147,9 +146,21 @@ impl Session<'_> {
         outcome
     }
 
-    /// Registers the successor of an evicted session, in the same cluster.
-    fn register_again(&mut self, deadline: Nanos) -> Result<SessionState, ClientError> {
-        block_on(self.client.core.register(self.state.lineage.clone(), deadline))
+    /// Replaces a session that the connected region does not know. Its open writes are given up.
+    fn replace(&mut self, deadline: Nanos) -> Result<(), ClientError> {
+        let region = self.client.core.region();
+        let next = match self.parked.iter().position(|parked| Some(parked.region) == region) {
+            Some(at) => self.parked.swap_remove(at),
+            None => block_on(self.client.core.register(deadline))?,
+        };
+
+        // A redirect may lead back to the former region, which still has its session.
+        let mut former = std::mem::replace(&mut self.state, next);
+        if former.region != self.state.region {
+            former.end_all();
+            self.parked.push(former);
+        }
+        Ok(())
     }
 
     /// Writes many batches, each once, with up to `window` in flight, and returns an outcome for
@@ -161,6 +172,9 @@ impl Session<'_> {
         batches: impl IntoIterator<Item = &'b WriteBatch>,
         window: usize,
     ) -> Vec<Result<Written, ClientError>> {
+        if let Err(error) = self.client.core.accept_handle(&self.state.home) {
+            return batches.into_iter().map(|_| Err(error.clone())).collect();
+        }
         let mut many = Many { progress: Progress::new(self.client), ..Many::default() };
         let mut source = batches.into_iter().enumerate().fuse();
         let mut backoff = BACKOFF;
@@ -218,11 +232,10 @@ impl<'b> Many<'b> {
         window: usize,
     ) {
         self.healthy = true;
-        let Session { client, state } = session;
+        let Session { client, state, .. } = session;
         let mut queue = std::mem::take(&mut self.again);
         let mut in_flight: BTreeMap<Ticket, Item<'b>> = BTreeMap::new();
         let mut pipeline = client.pipeline(window);
-        pipeline.stay_in(state.lineage.clone());
         let mut scratch = WriteBatch::new();
         loop {
             while self.healthy && !pipeline.is_full() {
@@ -260,7 +273,6 @@ impl<'b> Many<'b> {
             let item = in_flight.remove(&ticket).expect("each ticket is answered once");
             self.settle(pipeline.client(), state, item, outcome);
         }
-        state.lineage = pipeline.lineage();
 
         // Retries that were not sent in this round keep their order, ahead of new batches.
         self.again.extend(queue);
@@ -295,9 +307,8 @@ impl<'b> Many<'b> {
     fn renew(&mut self, session: &mut Session<'_>) {
         let latest = self.homeless.iter().map(|(item, _)| item.open.deadline).max();
         let Some(deadline) = latest else { return };
-        match session.register_again(deadline) {
-            Ok(state) => {
-                session.state = state;
+        match session.replace(deadline) {
+            Ok(()) => {
                 let homeless = self.homeless.drain(..).map(|(item, endpoint)| {
                     let cause = "the session was evicted".to_owned();
                     (item, ClientError::NotSent { cause: format!("{endpoint}: {cause}") })
@@ -323,7 +334,7 @@ impl<'b> Many<'b> {
 
     /// Waits before the next round, and gives up the writes that have no time for one.
     fn pause(&mut self, session: &mut Session<'_>, backoff: &mut Backoff) {
-        let Session { client, state } = session;
+        let Session { client, state, .. } = session;
         let Some((_, error)) = self.again.back() else { return };
         client.core.move_on(error);
         let wait = self.again.iter().map(|(_, error)| error.retry_after()).max();

@@ -123,9 +123,10 @@ impl<C> TxnBuilder<C> {
         self.compare(Compare { start: key.to_vec(), end: None, target, is })
     }
 
-    /// Adds a compare of any kind. It must hold, like all the others.
-    pub fn compare(mut self, compare: Compare) -> Self {
-        self.txn.compares.push(compare);
+    /// Adds a [`Compare`] of any kind, or several, such as the [guard of a
+    /// lock](crate::Lock::guard). They must hold, like all the others.
+    pub fn compare(mut self, compares: impl Into<Vec<Compare>>) -> Self {
+        self.txn.compares.append(&mut compares.into());
         self
     }
 

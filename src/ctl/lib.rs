@@ -4,19 +4,18 @@
 //!
 //! | Folder | Job |
 //! |---|---|
-//! | `compat` | Released items that the program no longer uses |
-//! | `shell` | [`main`], the prompt, scripts, and [`run`], which calls each command |
+//! | `shell` | [`main`], the prompt, scripts, and the dispatch to each command |
 //! | `inspect` | status, stats, usage, doctor, top, clients, slowlog, monitor, trace, frame |
 //! | `admin` | member, transfer-leader, region, user, auth, backup, checkpoint, verify, compact |
 //! | `table` | table: rows and columns, from and to CSV and NDJSON |
 //! | `bulk` | load, import, export |
 //! | `keys` | put, get, del, scan, batch, txn, watch, history, lease, lock, elect |
-//! | `cluster` | The [`Session`] with its connections; requests to all nodes or regions |
+//! | `cluster` | The session with its connections; requests to all nodes or regions |
 //! | `cli` | The syntax of the commands, their help, and their completion |
 //! | `process` | Child processes, signals, and the modes of the terminal |
 //! | `text` | Results, errors, exit codes, escapes, words, and the lines of files |
 //!
-//! `compat/messages.rs` recognizes errors by their text. It uses no folder, and all may use it.
+//! `error_texts.rs` recognizes errors by their text. It uses no folder, and all may use it.
 
 // The exceptions are in `process`, for the system calls that have no safe form.
 #![deny(unsafe_code)]
@@ -29,25 +28,12 @@ mod admin;
 mod bulk;
 mod cli;
 mod cluster;
-mod compat;
+mod error_texts;
 mod inspect;
 mod keys;
 mod process;
 mod shell;
-pub mod table;
+mod table;
 mod text;
 
-pub use cluster::session::Session;
-pub use shell::dispatch::run;
 pub use shell::program::main;
-
-// The released paths of the modules. Code in this crate names the folder instead.
-pub use admin::{backup, members, region, upkeep, users};
-pub use bulk::{chunks, export, import, load};
-pub use cli::{args, completion, habits};
-pub use compat::{help, survey};
-pub use inspect::{clients, doctor, explained, frames, monitor, nodes, perfetto, top, trace, tree};
-pub use keys::{batch, data, elect, history, lease, lock, scan, txn, watch};
-pub use process::screen;
-pub use shell::{repl, script};
-pub use text::{bytes, document, exit, output, printable, readable, text_lines, words};

@@ -514,7 +514,7 @@ fn read_only(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     } else {
         (
             "its data fills its disk",
-            "enlarge the disk, or free space on it. Begin with old checkpoints, because they retain deleted data. Or delete data with beachctl delete-range: \
+            "enlarge the disk, or free space on it. Begin with old checkpoints, because they retain deleted data. Or delete data with beachctl del --prefix: \
                  the node still accepts deletes. It accepts puts again as soon as there is space",
         )
     };

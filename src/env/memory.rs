@@ -48,7 +48,7 @@ fn limit_files(line: &str) -> Vec<PathBuf> {
     let (root, files) = if controllers.is_empty() {
         ("/sys/fs/cgroup", ["memory.max", "memory.high"].as_slice())
     } else if controllers.split(',').any(|controller| controller == "memory") {
-        ("/sys/fs/cgroup/memory", ["memory.limit_in_bytes"].as_slice())
+        ("/sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"].as_slice())
     } else {
         return Vec::new();
     };
@@ -60,7 +60,10 @@ fn limit_files(line: &str) -> Vec<PathBuf> {
 
 /// Without a limit, version 2 reports `max`, and version 1 a huge number.
 fn read_limit(disk: &dyn Disk, file: &Path) -> Option<u64> {
-    read(disk, file)?.trim().parse().ok()
+    let text = read(disk, file)?;
+    // Version 1 also reports the limits of the groups above, which a container cannot see.
+    let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(&text).trim().parse().ok()
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Option<String> {
@@ -98,6 +101,9 @@ mod tests {
         assert_eq!(memory_limit(&disk), Some(1024 * MIB));
         disk.write_file(limit, b"134217728\n");
         assert_eq!(memory_limit(&disk), Some(128 * MIB));
+        let stat = b"cache 0\nhierarchical_memory_limit 67108864\ntotal_rss 0\n";
+        disk.write_file("/sys/fs/cgroup/memory/memory.stat", stat);
+        assert_eq!(memory_limit(&disk), Some(64 * MIB), "a hidden parent");
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! connection still usable (`closes`), and what happened to the write ([`Effect`]).
 
 use super::Opcode;
+use beachdb_base::LeaseId;
 use beachdb_base::batch::BatchError;
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::limits::MAX_ADDRESS_BYTES;
@@ -310,6 +311,30 @@ impl ErrorReply {
         let owner = None;
         let message = message.into();
         Self { code, effect, retry_after_ms, leader, condition, owner, message }
+    }
+
+    /// Whether this refusal of a write in a session is the outcome that the session has stored. It
+    /// then describes the write, and not only one attempt.
+    #[must_use]
+    pub fn is_stored_outcome(&self) -> bool {
+        match self.code {
+            ErrorCode::ConditionFailed
+            | ErrorCode::BatchTooLarge
+            | ErrorCode::ReplyTooLarge
+            | ErrorCode::LeaseNotFound
+            | ErrorCode::LeaseLimit
+            | ErrorCode::KeyNotFound
+            | ErrorCode::SnapshotTooOld
+            | ErrorCode::SnapshotTooNew => true,
+            // A node also sends this code before it logs an attempt, if the user has lost a right.
+            ErrorCode::PermissionDenied => {
+                let lease = self.message.split(' ').nth(1).and_then(|id| id.parse().ok());
+                lease.is_some_and(|id| {
+                    self.message == TxnRefusal::ForeignLease(LeaseId(id)).to_string()
+                })
+            }
+            _ => false,
+        }
     }
 
     /// The answer to a batch that was not applied because of a condition.

@@ -3,7 +3,8 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | This one | The configuration of a server or a client, shared by all of its connections |
+//! | This one | The configuration of a server, shared by all of its connections |
+//! | [`ClientTls`] | The configuration of a client |
 //! | [`Session`] | One connection: plaintext in and out, with bounded buffers |
 //! | `names` | The names in a certificate |
 //! | `policy` | Further limits on versions, ciphers, and names |
@@ -22,6 +23,7 @@
 //!
 //! What it does not do: open sockets, watch files, or decide what a name may do.
 
+mod client;
 mod explain;
 mod fallback;
 mod issue;
@@ -34,6 +36,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
+pub use client::ClientTls;
 pub use explain::explain;
 pub use refusal::{CertificateFault, SessionError};
 pub use session::Session;
@@ -52,13 +55,12 @@ use beachdb_base::hash::key_hash;
 use beachdb_env::{Disk, IoError};
 use names::ClientVerifier;
 use pem::{bad, read_certificates, read_key, read_revocations};
-use policy::{NodeVerifier, Policy};
+use policy::Policy;
 use refusal::RefusedName;
-use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};
+use rustls::{RootCertStore, ServerConfig, ServerConnection};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -242,108 +244,6 @@ impl ServerTls {
     pub const fn not_after_s(&self) -> Option<u64> {
         self.not_after_s
     }
-}
-
-/// What a client needs to speak TLS.
-#[derive(Clone, Debug)]
-pub struct ClientTls {
-    config: Arc<ClientConfig>,
-    /// The name that every server must have, whatever its address.
-    name: Option<ServerName<'static>>,
-    /// The names of servers that are dialed by address.
-    called: BTreeMap<String, String>,
-    /// The encoded alternative names of its own certificate.
-    alternative_names: Vec<u8>,
-}
-
-impl ClientTls {
-    /// Reads the files. `ca` signs the certificates of servers, and defaults to the authorities
-    /// that this system trusts. `identity` is sent to a server that asks for it. A server's
-    /// certificate must have `name`, which defaults to the name in its address.
-    pub fn load(
-        disk: &dyn Disk,
-        ca: Option<&Path>,
-        identity: Option<&Identity>,
-        name: Option<&str>,
-    ) -> Result<Self, TlsError> {
-        let name = name.map(server_name).transpose()?;
-        let roots = match ca {
-            Some(path) => read_authorities(disk, path)?,
-            None => read_system_authorities(disk)?,
-        };
-        let bad_roots = |e: rustls::Error| bad(ca.unwrap_or(Path::new("TLS")), &e);
-        let builder = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(bad_roots)?
-            .with_root_certificates(roots);
-        let mut alternative_names = Vec::new();
-        let mut config = match identity {
-            None => builder.with_no_client_auth(),
-            Some(identity) => {
-                let (chain, key) = read_identity(disk, identity)?;
-                alternative_names.extend(chain.iter().take(1).flat_map(names::alternative));
-                builder.with_client_auth_cert(chain, key).map_err(|e| mismatch(identity, &e))?
-            }
-        };
-        config.resumption = Resumption::disabled();
-        Ok(Self { config: Arc::new(config), name, called: BTreeMap::new(), alternative_names })
-    }
-
-    /// Reads the files with which a node dials the others.
-    #[doc(hidden)]
-    pub fn of_node(
-        disk: &dyn Disk,
-        identity: &Identity,
-        nodes: Clients<'_>,
-        policy: &Policy,
-    ) -> Result<Self, TlsError> {
-        let Clients { ca, crl, name } = nodes;
-        let identity = policy.dials_as.as_ref().unwrap_or(identity);
-        let mut tls =
-            Self::load(disk, Some(ca), Some(identity), name.filter(|name| *name != ANY_NAME))?;
-
-        let roots = Arc::new(read_authorities(disk, ca)?);
-        let lists = crl.map(|path| read_revocations(disk, path)).transpose()?.unwrap_or_default();
-        let authority = WebPkiServerVerifier::builder_with_provider(roots, provider());
-        let authority = authority.with_crls(lists).only_check_end_entity_revocation();
-        let authority = authority.build().map_err(|e| bad(crl.unwrap_or(ca), &e))?;
-
-        let verifier = Arc::new(NodeVerifier { authority, policy: policy.clone() });
-        Arc::make_mut(&mut tls.config).dangerous().set_certificate_verifier(verifier);
-        Ok(tls)
-    }
-
-    /// For callers that resolve names themselves: the server at `address` is `endpoint`,
-    /// `HOST:PORT`, and must have a certificate for that name.
-    #[must_use]
-    pub fn calling(mut self, address: String, endpoint: &str) -> Self {
-        self.called.insert(address, endpoint.to_owned());
-        self
-    }
-
-    /// Offers this protocol (ALPN) in every handshake, as servers of HTTP/2 want it: `h2`.
-    #[must_use]
-    pub fn offering(mut self, protocol: &str) -> Self {
-        Arc::make_mut(&mut self.config).alpn_protocols = vec![protocol.into()];
-        self
-    }
-
-    /// A connection to `endpoint`, `HOST:PORT`.
-    pub fn connect(&self, endpoint: &str) -> Result<Session, TlsError> {
-        let name = match &self.name {
-            Some(name) => name.clone(),
-            None => server_name(host(self.called.get(endpoint).map_or(endpoint, String::as_str)))?,
-        };
-        let connection = ClientConnection::new(Arc::clone(&self.config), name)
-            .map_err(|e| TlsError::BadName { name: format!("{endpoint}: {e}") })?;
-        Ok(Session::new(connection.into(), RefusedName::default()))
-    }
-}
-
-/// `HOST` of `HOST:PORT`, without the brackets of an IPv6 address.
-fn host(endpoint: &str) -> &str {
-    let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
 fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {

@@ -4,12 +4,11 @@
 //! private key.
 
 use super::TlsError;
-use beachdb_base::text_reader::TextReader;
+use beachdb_base::text_reader::{Decoding, decode};
 use beachdb_env::{Disk, OpenMode};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use std::collections::BTreeSet;
-use std::io::Read;
 use std::path::Path;
 
 /// Largest file of certificates or keys; the list of a system's authorities is about 220 KiB. A
@@ -99,11 +98,9 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, TlsError> {
     as_text(path, &bytes)
 }
 
-/// Decodes a file, in whatever encoding an editor saved it.
+/// Decodes a file. The comments between its sections may have any bytes.
 fn as_text(path: &Path, bytes: &[u8]) -> Result<Vec<u8>, TlsError> {
-    let mut text = Vec::new();
-    TextReader::new(bytes).read_to_end(&mut text).map_err(|e| bad(path, &e))?;
-    Ok(text)
+    decode(bytes, Decoding::Bytes).map(String::into_bytes).map_err(|why| bad(path, &why))
 }
 
 /// A hint for a file that lacks the expected item.
@@ -114,6 +111,7 @@ fn expected(text: &[u8]) -> &'static str {
     match (has(text, "BEGIN CERTIFICATE-----"), has(text, "PRIVATE KEY-----")) {
         (true, false) => "it has a certificate: are the two files swapped?",
         (false, true) => "it has a private key: are the two files swapped?",
+        _ if text.contains(&0) => "it has NUL characters, like UTF-16 without a byte-order mark",
         _ => "expected PEM",
     }
 }

@@ -1,9 +1,11 @@
 //! Two sessions that talk through memory, and files that are wrong.
 
+use super::client::host;
 use super::*;
 use beachdb_base::limits::{TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
 use beachdb_env::sim::SimHandles;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+use rustls::ClientConfig;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use testkit::certificates::files;
@@ -465,12 +467,7 @@ fn tls_1_2_is_only_for_clients() {
             .with_root_certificates(read_authorities(&handles.disk, Path::new("/ca.pem")).unwrap())
             .with_client_auth_cert(chain, key)
             .unwrap();
-        let old = ClientTls {
-            config: Arc::new(config),
-            name: None,
-            called: BTreeMap::new(),
-            alternative_names: Default::default(),
-        };
+        let old = ClientTls::with_config(&handles.disk, config);
         let mut client = old.connect("beach.example:7400").unwrap();
         let mut server = pair(&handles, name).1;
         let shaken = shake(&mut client, &mut server, &mut [End::default(), End::default()]);
@@ -494,12 +491,7 @@ fn key_exchange_uses_p384_only_without_a_choice() {
                 .with_root_certificates(roots)
                 .with_client_auth_cert(chain, key)
                 .unwrap();
-            let tls = ClientTls {
-                config: Arc::new(config),
-                name: None,
-                called: BTreeMap::new(),
-                alternative_names: Default::default(),
-            };
+            let tls = ClientTls::with_config(&handles.disk, config);
             let mut client = tls.connect("beach.example:7400").unwrap();
             let mut server = pair(&handles, None).1;
             shake(&mut client, &mut server, &mut [End::default(), End::default()]).unwrap();

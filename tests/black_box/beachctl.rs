@@ -1,5 +1,6 @@
 //! The real `beachctl` against a real `beachd`: output, exit codes, and JSON.
 
+mod defaults;
 mod exit_codes;
 mod load;
 mod members;
@@ -218,13 +219,13 @@ fn bytes_go_in_and_out_unchanged() {
     let all: Vec<u8> = (0..=255).collect();
     let (source, copy) = (daemon.scratch().join("in"), daemon.scratch().join("out"));
     std::fs::write(&source, &all).unwrap();
-    daemon.ctl(&["put", "a\\x00\\\"b", "--file", source.to_str().unwrap()]).ok();
-    daemon.ctl(&["get", "a\\x00\\\"b", "--file", copy.to_str().unwrap()]).ok();
+    daemon.ctl(&["put", "a\\x00\\\"b", "--escapes", "--file", source.to_str().unwrap()]).ok();
+    daemon.ctl(&["get", "a\\x00\\\"b", "--escapes", "--file", copy.to_str().unwrap()]).ok();
     assert_eq!(std::fs::read(&copy).unwrap(), all);
     let hex: String = all.iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(daemon.ctl(&["get", "--hex", "61002262"]).ok(), format!("{hex}\n"));
     daemon.ctl(&["put", "--hex", "00ff", "0a"]).ok();
-    assert_eq!(daemon.ctl(&["scan", "--prefix", "\\x00"]).ok(), "\\x00\\xff\t\\x0a\n");
+    assert_eq!(daemon.ctl(&["scan", "--escapes", "--prefix", "\\x00"]).ok(), "\\x00\\xff\t\\x0a\n");
     daemon.ctl_with(&["put", "stdin", "--file", "-"], b"from\nstdin").ok();
     assert_eq!(daemon.ctl(&["get", "stdin", "--file", "-"]).ok(), "from\nstdin");
     daemon.ctl(&["put", "empty", ""]).ok();
@@ -335,7 +336,7 @@ fn range_deletes_and_compare_and_set_are_as_durable_as_any_write() {
     assert_eq!(daemon.stop(), Some(0));
     daemon.restart();
     check(&daemon);
-    daemon.ctl(&["delete-range", "", ""]).ok();
+    daemon.ctl(&["delete-range", "", "", "--open-start", "--open-end"]).ok();
     assert_eq!(daemon.ctl(&["scan"]).ok(), "");
 }
 
@@ -419,7 +420,7 @@ fn wrong_usage_and_later_commands_exit_2() {
 #[ignore = "long"]
 fn errors_of_the_server_and_of_the_network_say_what_happened_to_the_write() {
     let daemon = Beachd::start();
-    let reserved = daemon.ctl(&["--json", "put", "\\x00beach\\x00x", "v"]);
+    let reserved = daemon.ctl(&["--json", "put", "--escapes", "\\x00beach\\x00x", "v"]);
     assert_eq!(reserved.code, Some(1));
     let document: Value = serde_json::from_str(&reserved.stdout).unwrap();
     assert_eq!(document["error"]["effect"], "not_applied");
@@ -713,7 +714,7 @@ fn what_failed_has_failed_whoever_reads_its_output() {
         said
     };
     let said = unread(&endpoint, &["--json", "load", "--tsv", &bad]);
-    assert!(said.contains("--resume-from 1"), "{said}");
+    assert!(said.contains("nothing was written"), "{said}");
     unread(&format!("{endpoint},{}", reserve_address()), &["status"]);
 }
 

@@ -172,6 +172,26 @@ mod alone {
         std::fs::read_dir(dir).expect("it exists").count()
     }
 
+    #[test]
+    fn node_keeps_its_directory_if_the_program_changes_its_own() {
+        if !is_alone() {
+            return;
+        }
+        let [own, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        std::env::set_current_dir(&own).unwrap();
+        let config = || config_in(Path::new("data")).set("memtable-size", "1MiB");
+        let server = ready(config().set("segment-size", "2MiB"));
+        std::env::set_current_dir(&other).unwrap();
+        let value = "v".repeat(500_000);
+        (0..20).for_each(|_| put(&server, &value));
+        put(&server, "last");
+        server.stop().unwrap();
+
+        assert_eq!(count(&other), 0);
+        std::env::set_current_dir(&own).unwrap();
+        assert_eq!(get(ready(config()).client_address()), "last");
+    }
+
     /// What a guest must not change.
     fn settings() -> String {
         let read = |name| std::fs::read_to_string(name).expect("it exists");
@@ -191,7 +211,7 @@ mod alone {
     fn private_bytes(dir: &Path) -> u64 {
         let bytes = |entry: std::fs::DirEntry| {
             let Ok(found) = entry.metadata() else { return 0 };
-            assert_eq!(found.mode() & 0o007, 0, "{:?}", entry.path());
+            assert_eq!(found.mode() & 0o077, 0, "{:?}", entry.path());
             if found.is_dir() { private_bytes(&entry.path()) } else { found.len() }
         };
         std::fs::read_dir(dir).expect("it exists").flatten().map(bytes).sum()

@@ -29,7 +29,7 @@ fn bytes_survive_a_move() {
     old.put(b"empty", b"").unwrap();
     assert_eq!(source.ctl(&["export", "--prefix", "em"]).ok(), line("empty", ""));
     let binary = "{\"key_base64\":\"/w==\",\"value_base64\":\"/w==\"}\n";
-    assert_eq!(source.ctl(&["export", "\\xff", "--stale"]).ok(), binary);
+    assert_eq!(source.ctl(&["export", "\\xff", "--escapes", "--stale"]).ok(), binary);
 
     let file = source.scratch().join("all.ndjson");
     std::fs::write(&file, source.ctl(&["export"]).ok()).unwrap();
@@ -100,10 +100,10 @@ fn bad_line_stops_the_import() {
         let text = format!("{}\n{bad}{}", line("a", "2"), line("z", "1"));
         let ran = node.ctl_with(&["import", "-"], text.as_bytes());
         assert_eq!(ran.code, Some(1), "{ran:?}");
-        for part in ["stdin line 3: ", fault, "lines 1 to 1 are acknowledged", "run import again"] {
+        for part in ["stdin line 3: ", fault, "nothing was written"] {
             assert!(ran.stderr.contains(part), "{part}: {ran:?}");
         }
-        assert_eq!(node.ctl(&["export"]).ok(), line("a", "2"));
+        assert_eq!(node.ctl(&["export"]).ok(), line("a", "1"));
     }
 }
 

@@ -105,9 +105,11 @@ fn keys_with_a_lease_are_reported_or_left_out() {
     assert_eq!(native.get(b"lock").unwrap(), None);
 
     let import = node.ctl_with(&["import", "-"], export.stdout.as_bytes());
-    for ran in [export, import] {
-        assert!(ran.code == Some(0) && ran.stderr.contains("had a lease"), "{ran:?}");
-    }
+    import.fails(1, "--drop-leases");
+    assert_eq!(native.get(b"lock").unwrap(), None);
+    node.ctl_with(&["import", "--drop-leases", "-"], export.stdout.as_bytes()).ok();
+    assert!(native.get(b"lock").unwrap().is_some());
+    export.fails(0, "have a lease");
 }
 
 #[test]

@@ -110,21 +110,22 @@ fn option_in_a_text_scan_adds_a_hint() {
 }
 
 #[test]
-fn star_in_beachctl_adds_only_a_hint() {
+fn star_in_beachctl_is_refused() {
     let node = node_with_keys();
     let run = |line: &str| node.ctl(&Vec::from_iter(line.split(' ')));
-    assert_eq!(run("scan user/*").ok(), "user/1\tx\nzoo\tx\n");
-    for (command, code) in [("scan", 0), ("get", 1), ("mget", 1), ("history", 1), ("del", 0)] {
-        run(&format!("{command} user/*")).fails(code, "--prefix user/\n");
+    assert_eq!(run("scan --raw user/*").ok(), "user/1\tx\nzoo\tx\n");
+    run("get user/*").fails(1, "--prefix user/\n");
+    for command in ["scan", "del"] {
+        run(&format!("{command} user/*")).fails(2, "--prefix user/.");
     }
-    for command in ["scan --prefix", "del --prefix", "export", "usage"] {
-        run(&format!("{command} user/*")).fails(0, "did you mean user/?");
+    for command in
+        ["scan --prefix", "del --prefix", "get --prefix", "watch --prefix", "export", "usage"]
+    {
+        run(&format!("{command} user/*")).fails(2, "Did you mean user/?");
     }
-    run("get --prefix user/*").fails(1, "did you mean user/?");
-    run("watch --all --count=1 --prefix dns/*").fails(0, "did you mean dns/?");
-    run("delete-range a* b").fails(0, "del --prefix a\n");
+    run("delete-range a* b").fails(2, "no wildcards");
 
-    for line in ["get dns/*", "scan --prefix dns/*", "scan --raw user/*", "del dns/\\x2a"] {
+    for line in ["get dns/*", "scan --raw --prefix dns/*", "del --escapes dns/\\x2a"] {
         assert_eq!(run(line).stderr, "", "{line}");
     }
 }

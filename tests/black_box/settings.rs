@@ -58,7 +58,7 @@ fn a_config_file_has_the_same_settings_however_it_was_saved() {
         );
     }
     for (bytes, why) in [
-        (&b"node-id = 7\nlog = \"caf\xe9\"\n"[..], "line 2 is not UTF-8"),
+        (&b"node-id = 7\nlog = \"caf\xe9\"\n"[..], "line 2: the text is not valid UTF-8"),
         (b"n\0o\0d\0e\0", "UTF-16 without a byte-order mark"),
         ("node-id = 7\nlog = \u{201c}debug\u{201d}\n".as_bytes(), "line 2: `\u{201c}` (U+201C)"),
     ] {

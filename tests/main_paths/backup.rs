@@ -117,7 +117,7 @@ fn users_need_admin_and_are_restored() {
     source.ctl(&["put", "app/a", "1"]).ok();
     let root = add_user(&source, "root", &["--admin"]);
     let app = add_user(&source, "app", &["--read", "app/"]);
-    let reader = add_user(&source, "reader", &["--read", "", "--write", ""]);
+    let reader = add_user(&source, "reader", &["--read", "", "--write", "", "--all-keys"]);
     ctl_as(&source.listen, &root, &["auth", "enable"]).ok();
 
     let file = path_in(source.scratch(), "monday");

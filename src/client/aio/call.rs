@@ -5,18 +5,23 @@
 
 use super::cleanups::{Cleanup, Cleanups};
 use super::driver::Tasks;
+use super::runtime::Task;
 use crate::core::Driver;
-use crate::{ClientError, Effect};
+use crate::core::deadline::{after, with_grace};
+use crate::{ClientError, Effect, locked};
+use std::fmt;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The result of a task.
-#[derive(Debug)]
 pub(super) struct Call<T> {
     result: oneshot::Receiver<Result<T, ClientError>>,
+    /// Completes after the task should have ended. The task is late if its runtime is idle.
+    overdue: Mutex<Task>,
     /// The effect to report if the task ends without a result.
     lost: Effect,
     cleanups: Arc<Cleanups>,
@@ -25,14 +30,15 @@ pub(super) struct Call<T> {
 }
 
 impl<T: Send + 'static> Call<T> {
-    /// Starts work that ends when the call is dropped.
+    /// Starts work that ends after at most `time`, or when the call is dropped.
     pub fn start(
         driver: &Tasks,
+        time: Duration,
         lost: Effect,
         work: impl Future<Output = Result<T, ClientError>> + Send + 'static,
     ) -> Self {
         let (mut sender, result) = oneshot::channel();
-        let call = Self::new(driver, result, lost);
+        let call = Self::new(driver, time, result, lost);
         let cleanup = Arc::clone(&call.cleanup);
         // The state of a call is large, so it must not be moved around.
         let mut work = Box::pin(work);
@@ -54,19 +60,31 @@ impl<T: Send + 'static> Call<T> {
     /// Starts a write that continues when the call is dropped.
     pub fn detached(
         driver: &Tasks,
+        time: Duration,
         work: impl Future<Output = Result<T, ClientError>> + Send + 'static,
     ) -> Self {
         let (sender, result) = oneshot::channel();
         driver.clean_up(async move { drop(sender.send(work.await)) });
-        Self::new(driver, result, Effect::Unknown)
+        Self::new(driver, time, result, Effect::Unknown)
     }
 
     fn new(
         driver: &Tasks,
+        time: Duration,
         result: oneshot::Receiver<Result<T, ClientError>>,
         lost: Effect,
     ) -> Self {
-        Self { result, lost, cleanups: Arc::clone(&driver.cleanups), cleanup: Arc::default() }
+        // The task itself may use one grace period, and its error is more precise.
+        let end = with_grace(with_grace(after(driver.now(), time)));
+        let overdue = Mutex::new(driver.runtime.timer(end));
+        let cleanups = Arc::clone(&driver.cleanups);
+        Self { result, overdue, lost, cleanups, cleanup: Arc::default() }
+    }
+}
+
+impl<T> fmt::Debug for Call<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Call").finish_non_exhaustive()
     }
 }
 
@@ -82,14 +100,17 @@ impl<T> Future for Call<T> {
     type Output = Result<T, ClientError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = ready!(pin!(&mut self.result).poll(context));
-        Poll::Ready(result.unwrap_or_else(|_| Err(has_stopped(self.lost))))
+        if let Poll::Ready(result) = pin!(&mut self.result).poll(context) {
+            return Poll::Ready(result.unwrap_or_else(|_| Err(has_stopped(self.lost))));
+        }
+        ready!(locked(&self.overdue).as_mut().poll(context));
+        Poll::Ready(Err(has_stopped(self.lost)))
     }
 }
 
 fn has_stopped(lost: Effect) -> ClientError {
-    let cause = "the tokio runtime in which this client was created has shut down, or has no \
-                 drivers for I/O and time. Create a new client in a runtime that has both"
+    let cause = "the tokio runtime in which this client was created is idle, blocked, or shut \
+                 down, or has no I/O driver. Create the client in a runtime that keeps running"
         .to_owned();
     match lost {
         Effect::Unknown => {

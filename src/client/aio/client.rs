@@ -4,11 +4,10 @@ use super::call::Call;
 use super::driver::Tasks;
 use super::line::Line;
 use super::runtime::{Runtime, Tokio};
-use super::session::SharedSession;
+use super::session::Sessions;
 use crate::core::Caller;
 use crate::core::deadline::after;
 use crate::core::keys::{Outcome, Write};
-use crate::core::lineage::Lineage;
 use crate::core::route::Route;
 use crate::{
     ClientError, ClientOptions, Effect, Expect, Found, SequenceNumber, WriteBatch, Written, locked,
@@ -35,7 +34,7 @@ struct Shared {
     calls: Arc<Line>,
     /// The lines for requests that wait for a change.
     waits: Mutex<Vec<Arc<Line>>>,
-    session: SharedSession,
+    sessions: Sessions,
 }
 
 /// Creates a client that runs on `runtime` instead of tokio.
@@ -43,12 +42,12 @@ pub fn client_on(
     runtime: Arc<dyn Runtime>,
     mut options: ClientOptions,
 ) -> Result<Client, ClientError> {
-    let calls = Line::new(Route::new(options.prepare()?), Arc::default());
+    let calls = Line::new(Route::new(options.prepare()?));
     let timeout = options.timeout;
     let origin =
         Caller::new(Tasks { runtime, cleanups: Arc::default(), line: None }, options, Vec::new());
-    let (waits, session) = Default::default();
-    let shared = Arc::new(Shared { origin, calls, waits, session });
+    let (waits, sessions) = Default::default();
+    let shared = Arc::new(Shared { origin, calls, waits, sessions });
     Ok(Client { shared, timeout, has_session: true })
 }
 
@@ -64,7 +63,7 @@ impl Client {
     /// server need not run yet.
     ///
     /// Call this inside a tokio runtime with I/O and time, such as that of `#[tokio::main]`. The
-    /// client runs its tasks there, and its calls fail after that runtime has shut down.
+    /// client runs its tasks there, so its calls fail while that runtime is idle or shut down.
     pub fn with_options(options: ClientOptions) -> Result<Self, ClientError> {
         client_on(Arc::new(Tokio::current()?), options)
     }
@@ -130,7 +129,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Written, ClientError> {
-        self.send(Write::put(key.as_ref(), value.as_ref(), None)?, None).await
+        self.send(Write::put(key.as_ref(), value.as_ref(), None)?).await
     }
 
     /// Sets a key if it is in the expected state. Otherwise nothing is written, and
@@ -142,13 +141,13 @@ impl Client {
         value: impl AsRef<[u8]>,
         expect: Expect,
     ) -> Result<Written, ClientError> {
-        self.send(Write::put(key.as_ref(), value.as_ref(), Some(expect))?, None).await
+        self.send(Write::put(key.as_ref(), value.as_ref(), Some(expect))?).await
     }
 
     /// Deletes a key, whether or not it exists. If the future is dropped, the write may still be
     /// applied, at most once.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Written, ClientError> {
-        self.send(Write::delete(key.as_ref(), None)?, None).await
+        self.send(Write::delete(key.as_ref(), None)?).await
     }
 
     /// Deletes a key if it is in the expected state; see [`Client::put_if`]. If the future is
@@ -158,13 +157,13 @@ impl Client {
         key: impl AsRef<[u8]>,
         expect: Expect,
     ) -> Result<Written, ClientError> {
-        self.send(Write::delete(key.as_ref(), Some(expect))?, None).await
+        self.send(Write::delete(key.as_ref(), Some(expect))?).await
     }
 
     /// Applies a batch atomically. If the future is dropped, the batch may still be applied, at
     /// most once.
     pub async fn write(&self, batch: WriteBatch) -> Result<Written, ClientError> {
-        self.send(Write::batch(Cow::Owned(batch))?, None).await
+        self.send(Write::batch(Cow::Owned(batch))?).await
     }
 }
 
@@ -197,7 +196,6 @@ impl Client {
     fn caller_on(&self, line: Arc<Line>) -> Caller<Tasks> {
         let mut caller = self.shared.origin.sibling();
         caller.timeout = self.timeout;
-        caller.last_used = self.shared.calls.last_used();
         line.follow(&mut caller);
         caller.driver.line = Some(line);
         caller
@@ -208,23 +206,27 @@ impl Client {
         &self,
         work: impl Future<Output = Result<T, ClientError>> + Send + 'static,
     ) -> Call<T> {
-        Call::start(self.driver(), Effect::None, work)
+        self.wait(Duration::ZERO, work)
     }
 
-    /// Runs a write. With a `lineage`, it fails in any other cluster.
-    pub(super) fn send<T: Outcome + 'static>(
+    /// Like [`Self::read`], but the work may take `time` longer than the timeout.
+    pub(super) fn wait<T: Send + 'static>(
         &self,
-        write: Write<'static>,
-        lineage: Option<Lineage>,
+        time: Duration,
+        work: impl Future<Output = Result<T, ClientError>> + Send + 'static,
     ) -> Call<T> {
+        Call::start(self.driver(), self.timeout.saturating_add(time), Effect::None, work)
+    }
+
+    /// Runs a write.
+    pub(super) fn send<T: Outcome + 'static>(&self, write: Write<'static>) -> Call<T> {
         let is_read = write.is_read();
         let shared = (self.has_session && !is_read).then(|| Arc::clone(&self.shared));
         let mut caller = self.caller();
-        caller.stay_in(lineage);
         let lost = if is_read { Effect::None } else { Effect::Unknown };
-        Call::start(self.driver(), lost, async move {
+        Call::start(self.driver(), self.timeout, lost, async move {
             match shared {
-                Some(shared) => shared.session.write(&mut caller, write).await,
+                Some(shared) => shared.sessions.write(&mut caller, write).await,
                 None => caller.write(&write).await,
             }
         })

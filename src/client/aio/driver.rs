@@ -60,6 +60,9 @@ impl Driver for Tasks {
         let socket = socket.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         let socket = socket.map_err(|e| Broken::of_connect(&e))?;
 
+        if let Some(tls) = &options.tls {
+            self.runtime.reload(tls);
+        }
         let limit = handshake_deadline(self.now(), options, deadline);
         match self.until(limit, Stream::open(socket, endpoint, options.tls.as_ref())).await {
             Some(Ok(stream)) => {

@@ -82,9 +82,10 @@ impl Lease {
     }
 
     /// Waits until the lease is no longer held, and returns its state. Use it in `tokio::select!`
-    /// to stop the work that depends on the lease.
+    /// to stop the work that depends on the lease. From the first call on, the lease of a lock also
+    /// ends if the lock's key is deleted or overwritten.
     pub async fn wait_lost(&self) -> LeaseState {
-        self.0.wait_while(LeaseState::Held, Duration::MAX).await
+        self.0.wait_lost(Duration::MAX).await
     }
 
     /// Waits until the lease is no longer in doubt, and returns its state.
@@ -95,8 +96,8 @@ impl Lease {
     /// Ends the lease and deletes its keys, unless it has already ended. After an error the lease
     /// is no longer renewed, so it expires. If the future is dropped, the revocation continues.
     pub async fn revoke(self) -> Result<(), ClientError> {
-        let driver = self.0.driver().clone();
-        Call::detached(&driver, async move { self.0.revoke().await }).await
+        let (driver, timeout) = (self.0.driver().clone(), self.0.timeout);
+        Call::detached(&driver, timeout, async move { self.0.revoke().await }).await
     }
 
     /// Stops the renewals without a revocation. The lease expires, unless a client continues it

@@ -20,7 +20,6 @@ use crate::core::call::Attempt;
 use crate::core::connect::Subject;
 use crate::core::connection::Connection;
 use crate::core::deadline::with_grace;
-use crate::core::lineage::Lineage;
 use crate::core::route::Route;
 use crate::core::{Caller, Driver};
 use crate::locked;
@@ -37,8 +36,6 @@ struct State {
     search: Option<Arc<Search>>,
     /// Why the last search has failed.
     failure: Option<String>,
-    /// The cluster of the client's last request, on any of its lines.
-    last_used: Arc<Mutex<Lineage>>,
 }
 
 /// How a search has ended.
@@ -76,7 +73,7 @@ impl Position {
 }
 
 impl Line {
-    pub fn new(route: Route, last_used: Arc<Mutex<Lineage>>) -> Arc<Self> {
+    pub fn new(route: Route) -> Arc<Self> {
         let position = Position {
             moves: 1,
             route,
@@ -84,17 +81,13 @@ impl Line {
             unreachable_since: None,
             next_leader_check: Nanos::ZERO,
         };
-        Arc::new(Self(Mutex::new(State { position, search: None, failure: None, last_used })))
+        Arc::new(Self(Mutex::new(State { position, search: None, failure: None })))
     }
 
     /// Another line, which begins at the same node.
     pub fn fork(&self) -> Arc<Self> {
-        let State { position: Position { route, .. }, last_used, .. } = &*locked(&self.0);
-        Self::new(route.fork(route.next()), Arc::clone(last_used))
-    }
-
-    pub fn last_used(&self) -> Lineage {
-        locked(&locked(&self.0).last_used).clone()
+        let route = &locked(&self.0).position.route;
+        Self::new(route.fork(route.next()))
     }
 
     /// Why the last search has failed, unless it has found a node.
@@ -116,13 +109,9 @@ impl Line {
     }
 
     pub fn publish(&self, caller: &mut Caller<Tasks>) {
-        let State { position, last_used, .. } = &mut *locked(&self.0);
+        let position = &mut locked(&self.0).position;
         if caller.seen_move != position.moves {
             return;
-        }
-        let mut last_used = locked(last_used);
-        if *last_used != caller.last_used {
-            last_used.clone_from(&caller.last_used);
         }
 
         // Only a search makes a connection, so the caller has the line's connection or none.

@@ -4,7 +4,7 @@ use super::driver::Tasks;
 use super::{Client, Lease};
 use crate::core::keys::Write;
 use crate::core::lease::KeptLease;
-use crate::core::lock::Place;
+use crate::core::lock::{Contest, Place};
 use crate::{ClientError, Compare, TxnResult};
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl Client {
     /// end the wait, but the error is [`ClientError::Lost`] if the contender's lease expires. If
     /// the future is dropped, the contender leaves the queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, ClientError> {
-        self.acquire(name.as_ref().to_vec(), Vec::new(), ttl).await
+        self.acquire(Contest::Lock, name.as_ref().to_vec(), Vec::new(), ttl).await
     }
 
     /// Like [`Client::lock`], but leaves the queue and returns `None` after `wait`. With
@@ -66,7 +66,8 @@ impl Client {
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
         let (mut caller, name) = (self.waiting_caller(), name.as_ref().to_vec());
-        let held = self.read(async move { caller.try_lock(&name, b"", ttl, wait).await }).await?;
+        let attempt = async move { caller.try_lock(Contest::Lock, &name, b"", ttl, wait).await };
+        let held = self.wait(wait, attempt).await?;
         Ok(held.map(|held| self.as_lock(held)))
     }
 
@@ -79,18 +80,22 @@ impl Client {
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Leader, ClientError> {
-        self.acquire(name.as_ref().to_vec(), value.as_ref().to_vec(), ttl).await.map(Leader)
+        let (name, value) = (name.as_ref().to_vec(), value.as_ref().to_vec());
+        self.acquire(Contest::Election, name, value, ttl).await.map(Leader)
     }
 
     async fn acquire(
         &self,
+        contest: Contest,
         name: Vec<u8>,
         value: Vec<u8>,
         ttl: Duration,
     ) -> Result<Lock, ClientError> {
         let mut caller = self.waiting_caller();
-        let held = self.read(async move {
-            let (lease, place) = caller.contend(&name, &value, ttl).await?;
+        let joined =
+            async move { Ok((caller.contend(contest, &name, &value, ttl).await?, caller)) };
+        let ((lease, place), mut caller) = self.read(joined).await?;
+        let held = self.wait(Duration::MAX, async move {
             caller.acquire(&lease, &place).await?;
             Ok((lease, place))
         });
@@ -116,22 +121,21 @@ impl Lock {
         self.place.key()
     }
 
-    /// The lease of the key. It reports when the lock may have expired, but not that another client
-    /// has deleted the key. Other keys with this lease are deleted when the lock is released.
+    /// The lease of the key. [`Lease::wait_lost`] returns when the lock may be lost. Other keys
+    /// with this lease are deleted when the lock is released.
     pub const fn lease(&self) -> &Lease {
         &self.lease
     }
 
-    /// A compare that holds only while this holder has the lock. A transaction with it is safe,
+    /// The compares that hold only while this holder has the lock. A transaction with them is safe,
     /// however late it arrives. If a transaction with further compares fails, [`Lock::verify`]
     /// shows whether the lock was the cause.
     #[must_use]
-    pub fn guard(&self) -> Compare {
+    pub fn guard(&self) -> Vec<Compare> {
         self.place.guard()
     }
 
-    /// Asks the cluster whether this holder still has the lock. Unlike the lease's state, this call
-    /// also detects that another client has deleted the key.
+    /// Asks the cluster whether this holder still has the lock.
     pub async fn verify(&self) -> Result<bool, ClientError> {
         self.commit_guarded(None).await
     }
@@ -144,7 +148,7 @@ impl Lock {
 
     async fn commit_guarded(&self, value: Option<&[u8]>) -> Result<bool, ClientError> {
         let write = Write::txn(&self.place.guarded(value))?;
-        let result: TxnResult = self.client.send(write, Some(self.lease.0.lineage())).await?;
+        let result: TxnResult = self.client.send(write).await?;
         Ok(result.succeeded)
     }
 }

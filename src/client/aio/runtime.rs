@@ -3,20 +3,21 @@
 
 use crate::blocking::{CLOCK, left};
 use crate::core::Addresses;
-use crate::{ClientError, names};
+use crate::{ClientError, ClientTls, names};
 use beachdb_base::Nanos;
-use beachdb_env::os::OsRandom;
+use beachdb_env::os::{self, OsDisk, OsRandom};
 use beachdb_env::{Clock, Random};
 use std::fmt::Debug;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::sync::Mutex;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 
 /// A future that owns all its data.
 pub type Task<T = ()> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -40,6 +41,8 @@ pub trait Runtime: Debug + Send + Sync {
     fn connect(&self, address: SocketAddr) -> Task<io::Result<Box<dyn Socket>>>;
     /// Runs `task` in the background.
     fn spawn(&self, task: Task);
+    /// Reads the certificates of `tls` again if their files have changed.
+    fn reload(&self, tls: &ClientTls);
 }
 
 impl dyn Runtime {
@@ -60,13 +63,44 @@ impl dyn Runtime {
 
 /// The tokio runtime in which a client was created.
 #[derive(Debug)]
-pub(super) struct Tokio(Handle);
+pub(super) struct Tokio {
+    tasks: Handle,
+    timers: Handle,
+}
 
 impl Tokio {
     pub fn current() -> Result<Self, ClientError> {
-        let cause = "an async client must be created inside a tokio runtime";
-        Handle::try_current().map(Self).map_err(|_| ClientError::NotSent { cause: cause.into() })
+        let tasks = Handle::try_current().map_err(|_| ClientError::NotSent {
+            cause: "an async client must be created inside a tokio runtime".into(),
+        })?;
+        let timers = timers().map_err(|e| ClientError::NotSent {
+            cause: format!("cannot start the thread for timers: {e}"),
+        })?;
+        Ok(Self { tasks, timers })
     }
+}
+
+/// The runtime for the timers of all clients. It has a thread of its own, so a deadline passes even
+/// if the program's runtime is idle or shut down, or has a paused clock.
+fn timers() -> io::Result<Handle> {
+    static TIMERS: Mutex<Option<Handle>> = Mutex::new(None);
+    let mut timers = crate::locked(&TIMERS);
+    if let Some(handle) = &*timers {
+        return Ok(handle.clone());
+    }
+
+    // The thread builds the runtime, because a runtime must not be dropped inside another one.
+    let (sender, built) = std::sync::mpsc::channel();
+    os::spawn("beachdb-timers".into(), move || {
+        match Builder::new_current_thread().enable_time().build() {
+            Ok(runtime) => {
+                drop(sender.send(Ok(runtime.handle().clone())));
+                runtime.block_on(pending())
+            }
+            Err(error) => drop(sender.send(Err(error))),
+        }
+    })?;
+    Ok(timers.insert(built.recv().map_err(io::Error::other)??).clone())
 }
 
 impl Runtime for Tokio {
@@ -79,9 +113,9 @@ impl Runtime for Tokio {
     }
 
     fn timer(&self, deadline: Nanos) -> Task {
-        let handle = self.0.clone();
+        let handle = self.timers.clone();
         Box::pin(async move {
-            // A test may have paused tokio's clock, which then runs ahead of the cluster's time.
+            // The sleep of tokio has an upper limit, and uses another clock.
             while let time = left(&CLOCK, deadline)
                 && !time.is_zero()
             {
@@ -109,6 +143,10 @@ impl Runtime for Tokio {
     }
 
     fn spawn(&self, task: Task) {
-        self.0.spawn(task);
+        self.tasks.spawn(task);
+    }
+
+    fn reload(&self, tls: &ClientTls) {
+        tls.reload(&OsDisk::new());
     }
 }

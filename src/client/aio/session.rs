@@ -1,34 +1,41 @@
-//! [`SharedSession`]: the one session of a client and its clones.
+//! [`Sessions`]: the session that a client and its clones share in each region.
 //!
 //! Invariants:
 //! - Writes get their sequence numbers in the order of their arrival.
-//! - A write moves to a new session only if no attempt can have applied it.
+//! - A write gets a new sequence number only if no attempt can have applied it.
+//! - A write that the cluster keeps refusing does not fill the window of the others.
 
 use super::driver::Tasks;
 use crate::core::deadline::with_grace;
 use crate::core::keys::{Outcome, Write};
-use crate::core::lineage::Lineage;
-use crate::core::session::{Ending, Open, is_replaced, without_session};
+use crate::core::session::{Open, Verdict, without_session};
 use crate::core::signal::Signal;
 use crate::core::{Caller, Driver};
-use crate::{ClientError, SessionState, WriteBatch, locked};
-use beachdb_base::Nanos;
+use crate::{ClientError, ErrorCode, SessionState, locked};
+use beachdb_base::{Nanos, RegionId, planted};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::SetOnce;
 
-/// The write that holds this lock waits for the session, or for room in its window.
+/// The write that holds this lock waits for a session, or for room in its window.
 #[derive(Debug, Default)]
-pub(super) struct SharedSession(tokio::sync::Mutex<Option<Arc<Registration>>>);
+pub(super) struct Sessions(tokio::sync::Mutex<Registry>);
 
-type Registration = SetOnce<Result<Arc<Numbers>, ClientError>>;
+#[derive(Debug, Default)]
+struct Registry {
+    by_region: BTreeMap<RegionId, Arc<Numbers>>,
+    pending: Option<Arc<Registration>>,
+}
+
+type Registration = SetOnce<Result<SessionState, ClientError>>;
 
 /// One session that the cluster has registered.
 #[derive(Debug)]
 struct Numbers {
     state: Mutex<SessionState>,
-    /// The cluster has evicted the session, or was replaced.
-    is_over: AtomicBool,
+    /// New writes must use another session.
+    is_retired: AtomicBool,
     has_room: Signal,
 }
 
@@ -38,7 +45,7 @@ struct Seat {
     sequence: u64,
 }
 
-impl SharedSession {
+impl Sessions {
     /// Sends a write until its outcome is known or its timeout expires.
     pub async fn write<T: Outcome>(
         &self,
@@ -46,23 +53,36 @@ impl SharedSession {
         mut write: Write<'_>,
     ) -> Result<T, ClientError> {
         let mut open = Open::new(0, caller);
+        let mut seat = self.take_seat(caller, open.deadline).await?;
         loop {
-            let seat = self.take_seat(caller, open.deadline).await?;
-            let Numbers { state, is_over, .. } = &*seat.numbers;
-            let mut lineage = locked(state).lineage.clone();
-            let number = |batch: &mut WriteBatch| locked(state).number(seat.sequence, batch);
-
-            match caller.write_in_session(&mut write, &mut open, &mut lineage, number).await {
-                Ending::Evicted(_) => is_over.store(true, Ordering::Relaxed),
-                Ending::Done(Err(error)) if is_replaced(&error, &lineage, caller) => {
-                    is_over.store(true, Ordering::Relaxed);
-                    if open.maybe_applied {
-                        return Err(error);
+            locked(&seat.numbers.state).number(seat.sequence, write.batch.to_mut());
+            let tried = caller.try_write(&write, open.deadline).await;
+            match open.judge(tried) {
+                Verdict::Done(outcome) => return outcome,
+                Verdict::NewSession(_) => {
+                    // After a redirect to another region, the session is still good in its own.
+                    let region = locked(&seat.numbers.state).region;
+                    if caller.region().is_none_or(|asked| asked == region) {
+                        seat.numbers.retire();
                     }
+                    drop(seat);
+                    seat = self.take_seat(caller, open.deadline).await?;
                 }
-                Ending::Done(outcome) => {
-                    locked(state).lineage = lineage;
-                    return outcome;
+                Verdict::Again(error) if planted!(RefusedWriteKeepsSeat) => {
+                    caller.pause_before_retry(&mut open, &error).await?;
+                }
+                Verdict::Again(error) if open.maybe_applied => {
+                    // The write must keep its number. If the cluster may accept other writes in
+                    // the meantime, they need another session.
+                    if matches!(error.code(), Some(ErrorCode::Busy | ErrorCode::NoSpace)) {
+                        seat.numbers.retire();
+                    }
+                    caller.pause_before_retry(&mut open, &error).await?;
+                }
+                Verdict::Again(error) => {
+                    drop(seat);
+                    caller.pause_before_retry(&mut open, &error).await?;
+                    seat = self.take_seat(caller, open.deadline).await.or(Err(error))?;
                 }
             }
         }
@@ -74,28 +94,57 @@ impl SharedSession {
         deadline: Nanos,
     ) -> Result<Seat, ClientError> {
         let driver = &caller.driver;
-        let mut current =
+        let mut registry =
             driver.until(deadline, self.0.lock()).await.ok_or_else(|| late(driver))?;
+        let mut region = caller.region();
         while caller.now() < deadline {
-            let is_over = |numbers: &Arc<Numbers>| numbers.is_over.load(Ordering::Relaxed);
-            current
-                .take_if(|it| it.get().is_some_and(|ended| ended.as_ref().map_or(true, is_over)));
-            let registration = current.get_or_insert_with(|| register(caller));
-            let Some(numbers) = driver.until(with_grace(deadline), registration.wait()).await
-            else {
-                break;
+            let Some(numbers) = registry.find(region) else {
+                let registration =
+                    Arc::clone(registry.pending.get_or_insert_with(|| register(caller)));
+                let has_ended_before = registration.initialized();
+                let Some(state) = driver.until(with_grace(deadline), registration.wait()).await
+                else {
+                    break;
+                };
+                registry.pending = None;
+                match state {
+                    // Another task may have moved the client to a different region.
+                    Ok(state) => region = Some(registry.add(state.clone())),
+                    Err(_) if has_ended_before => {}
+                    Err(error) => return Err(error.clone()),
+                }
+                continue;
             };
 
-            let numbers = numbers.as_ref().map_err(ClientError::clone)?;
             let room = numbers.has_room.listen();
-            if caller.now() < deadline
-                && let Some(sequence) = numbers.begin()
-            {
-                return Ok(Seat { numbers: Arc::clone(numbers), sequence });
+            if let Some(sequence) = numbers.begin() {
+                drop(room);
+                return Ok(Seat { numbers, sequence });
             }
-            driver.until(deadline, room).await;
+            if !numbers.is_retired.load(Ordering::Relaxed) {
+                driver.until(deadline, room).await;
+            }
         }
         Err(late(driver))
+    }
+}
+
+impl Registry {
+    /// The session of `region`, or of any region if the client has no connection.
+    fn find(&mut self, region: Option<RegionId>) -> Option<Arc<Numbers>> {
+        self.by_region.retain(|_, numbers| !numbers.is_retired.load(Ordering::Relaxed));
+        match region {
+            Some(region) => self.by_region.get(&region).cloned(),
+            None => self.by_region.values().next().cloned(),
+        }
+    }
+
+    /// Adds a session, and returns its region.
+    fn add(&mut self, state: SessionState) -> RegionId {
+        let (region, (is_retired, has_room)) = (state.region, Default::default());
+        let numbers = Numbers { state: Mutex::new(state), is_retired, has_room };
+        self.by_region.insert(region, Arc::new(numbers));
+        region
     }
 }
 
@@ -106,12 +155,8 @@ fn register(caller: &Caller<Tasks>) -> Arc<Registration> {
     let (mut registrar, outcome) = (caller.sibling(), Arc::clone(&registration));
     registrar.timeout = registrar.timeout.max(registrar.options.timeout);
     caller.driver.runtime.spawn(Box::pin(async move {
-        let state = registrar.register(Lineage::default(), registrar.deadline()).await;
-        let numbers = state.map_err(without_session).map(|state| {
-            let (is_over, has_room) = Default::default();
-            Arc::new(Numbers { state: Mutex::new(state), is_over, has_room })
-        });
-        outcome.set(numbers).expect("a registration ends once");
+        let state = registrar.register(registrar.deadline()).await;
+        outcome.set(state.map_err(without_session)).expect("a registration ends once");
     }));
     registration
 }
@@ -120,6 +165,11 @@ impl Numbers {
     fn begin(&self) -> Option<u64> {
         let mut state = locked(&self.state);
         (!state.is_full()).then(|| state.begin())
+    }
+
+    fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+        self.has_room.notify();
     }
 }
 

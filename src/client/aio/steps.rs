@@ -10,6 +10,7 @@ use crate::{ClientError, Effect};
 use std::fmt::Debug;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 pub(super) type Next<T> = Option<Result<T, ClientError>>;
 
@@ -20,10 +21,16 @@ pub(super) trait Source: Send + 'static {
     /// The next item or the end, unless that needs a request.
     fn ready(&mut self) -> Poll<Next<Self::Item>>;
 
+    /// The longest time of a [`Self::fetch`] whose requests have this `timeout`.
+    fn fetch_time(_timeout: Duration) -> Duration {
+        Duration::MAX
+    }
+
+    /// Makes a request. The result is pending if the reply has no item.
     fn fetch(
         &mut self,
         caller: &mut Caller<Tasks>,
-    ) -> impl Future<Output = Next<Self::Item>> + Send;
+    ) -> impl Future<Output = Poll<Next<Self::Item>>> + Send;
 }
 
 #[derive(Debug)]
@@ -33,7 +40,7 @@ pub(super) enum Steps<S: Source> {
     Over,
 }
 
-type Fetched<S> = (Box<Reader<S>>, Next<<S as Source>::Item>);
+type Fetched<S> = (Box<Reader<S>>, Poll<Next<<S as Source>::Item>>);
 
 #[derive(Debug)]
 pub(super) struct Reader<S> {
@@ -48,7 +55,9 @@ impl<S: Source> Steps<S> {
 
     fn idle(mut reader: Box<Reader<S>>) -> Self {
         // A reader that pauses must not keep a connection open that its line has left.
-        (reader.caller.connection, reader.caller.seen_move) = (None, 0);
+        if reader.caller.driver.line.is_some() {
+            (reader.caller.connection, reader.caller.seen_move) = (None, 0);
+        }
         Self::Idle(reader)
     }
 
@@ -71,18 +80,23 @@ impl<S: Source> Steps<S> {
         let Self::Fetching(call) = self else { return Poll::Ready(None) };
         let next;
         (*self, next) = match ready!(Pin::new(call).poll(context)) {
-            Ok((reader, next @ Some(Ok(_)))) => (Self::idle(reader), next),
+            Ok((reader, next @ Poll::Ready(Some(Ok(_))))) => (Self::idle(reader), next),
+            // The stream can read the source's new position before the next step begins.
+            Ok((reader, Poll::Pending)) => {
+                context.waker().wake_by_ref();
+                (Self::idle(reader), Poll::Pending)
+            }
             Ok((_, next)) => (Self::Over, next),
-            Err(error) => (Self::Over, Some(Err(error))),
+            Err(error) => (Self::Over, Poll::Ready(Some(Err(error)))),
         };
-        Poll::Ready(next)
+        next
     }
 }
 
 impl<S: Source> Reader<S> {
     fn fetch(mut self: Box<Self>) -> Call<Fetched<S>> {
         let driver = self.caller.driver.clone();
-        Call::start(&driver, Effect::None, async move {
+        Call::start(&driver, S::fetch_time(self.caller.timeout), Effect::None, async move {
             let next = self.source.fetch(&mut self.caller).await;
             Ok((self, next))
         })

@@ -3,15 +3,17 @@
 use super::Client;
 use super::driver::Tasks;
 use super::steps::{Next, Source, Steps};
-use crate::core::Caller;
 use crate::core::election::Succession;
 use crate::core::scan::Pager;
 use crate::core::watch::Watcher;
+use crate::core::{Caller, Driver};
 use crate::{Change, ClientError, Entry, ScanEntry, ScanOptions, SequenceNumber, WatchOptions};
+use beachdb_base::planted;
 use futures_core::Stream;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 /// A stream of the entries of a range, all from one moment. It ends after the last entry, or after
 /// an error. `SNAPSHOT_TOO_OLD` means that its reader has paused for too long.
@@ -53,6 +55,10 @@ impl Client {
                 pager.fetch(&mut caller).await;
             }
             pager.take_failure().map_or(Ok(()), Err)?;
+            // Only this node keeps the read snapshot, so other tasks must not move the scan.
+            if !planted!(ScanFollowsRedirect) {
+                caller.driver = caller.driver.alone();
+            }
             Ok(Scan { snapshot: pager.snapshot(), steps: Steps::new(pager, caller) })
         })
         .await
@@ -156,7 +162,8 @@ impl Watch {
     }
 
     /// The sequence number from which another watch continues this one. If this watch has returned
-    /// only part of a transaction, the new watch repeats the whole transaction.
+    /// only part of a transaction, the new watch repeats the whole transaction. While the watch is
+    /// read, the number advances every few seconds, even without changes in its range.
     #[must_use]
     pub const fn next_seq(&self) -> SequenceNumber {
         self.next_seq
@@ -182,9 +189,13 @@ impl Stream for Watch {
     type Item = Result<Change, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let next = ready!(self.steps.poll_next(context));
-        self.next_seq = self.steps.source().map_or(self.next_seq, Watcher::next_seq);
-        Poll::Ready(next)
+        let next = self.steps.poll_next(context);
+        if let Some(watcher) = self.steps.source()
+            && (next.is_ready() || !planted!(QuietWatchStays))
+        {
+            self.next_seq = watcher.next_seq();
+        }
+        next
     }
 }
 
@@ -203,11 +214,13 @@ impl Source for Pager {
         if self.needs_page() { Poll::Pending } else { Poll::Ready(self.pop()) }
     }
 
-    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Next<ScanEntry> {
-        while self.needs_page() {
-            Self::fetch(self, caller).await;
-        }
-        self.pop()
+    fn fetch_time(timeout: Duration) -> Duration {
+        timeout
+    }
+
+    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Poll<Next<ScanEntry>> {
+        Self::fetch(self, caller).await;
+        self.ready()
     }
 }
 
@@ -218,8 +231,11 @@ impl Source for Watcher {
         self.pop().map_or(Poll::Pending, |change| Poll::Ready(Some(Ok(change))))
     }
 
-    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Next<Change> {
-        self.next(caller).await
+    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Poll<Next<Change>> {
+        match self.receive(caller).await {
+            Ok(()) => Poll::Pending,
+            Err(error) => Poll::Ready(Some(Err(error))),
+        }
     }
 }
 
@@ -230,7 +246,7 @@ impl Source for Succession {
         self.pop().map_or(Poll::Pending, |leader| Poll::Ready(Some(Ok(leader))))
     }
 
-    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Next<Option<Entry>> {
-        self.next(caller).await
+    async fn fetch(&mut self, caller: &mut Caller<Tasks>) -> Poll<Next<Option<Entry>>> {
+        Poll::Ready(self.next(caller).await)
     }
 }

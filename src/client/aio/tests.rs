@@ -271,5 +271,5 @@ fn client_without_a_runtime_says_so() {
     let Scene { runtime, client, .. } = Scene::new(1, LONG);
     drop(runtime);
     let error = Runtime::new().unwrap().block_on(client.get("k")).unwrap_err();
-    assert!(error.to_string().contains("has shut down"), "{error}");
+    assert!(error.to_string().contains("shut down"), "{error}");
 }

@@ -23,7 +23,7 @@ impl Client {
     /// Executes a transaction that was [built](TxnBuilder::build) before; see
     /// [`TxnBuilder::commit`].
     pub async fn commit(&self, txn: &Txn) -> Result<TxnResult, ClientError> {
-        self.send(Write::txn(txn)?, None).await
+        self.send(Write::txn(txn)?).await
     }
 }
 
@@ -49,8 +49,9 @@ impl TxnBuilder {
         /// Requires that `key` was last set under this sequence number, which a get, a scan, or a
         /// watch has returned.
         if_seq(key; seq: SequenceNumber);
-        /// Adds a compare of any kind, such as the [guard of a lock](super::Lock::guard).
-        compare(; compare: Compare);
+        /// Adds a [`Compare`] of any kind, or several, such as the [guard of a
+        /// lock](super::Lock::guard).
+        compare(; compares: impl Into<Vec<Compare>>);
         /// The operations from here on are executed if a compare does not hold.
         or_else();
         /// Sets a key.

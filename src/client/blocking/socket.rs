@@ -54,6 +54,7 @@ impl Socket {
         limit: Nanos,
     ) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self { stream, tls: None }) };
+        tls.reload(&beachdb_env::os::OsDisk::new());
         let mut session = tls.connect(endpoint).map_err(io::Error::other)?;
         loop {
             let timeout = left(clock, limit);

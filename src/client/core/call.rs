@@ -126,12 +126,22 @@ impl<D: Driver> Caller<D> {
             return Err(self.failure(attempt, effect_if_unsent(request)));
         }
 
-        let outcome = match self.check_lineage(request) {
+        let outcome = match self.check_home(effect_if_unsent(request)) {
             Ok(()) => self.attempt(request, Limits { until, deadline }).await,
             Err(error) => Err(error),
         };
         D::publish(self);
         outcome
+    }
+
+    /// Fails if another task has chosen a different first cluster in the meantime. `lost` is the
+    /// effect of the request so far.
+    fn check_home(&mut self, lost: Effect) -> Result<(), ClientError> {
+        if !self.is_astray() {
+            return Ok(());
+        }
+        self.connection = None;
+        Err(self.failure(Attempt::Lost("the node belongs to a different cluster".into()), lost))
     }
 
     /// Sends the request on the current connection, and waits for the reply.
@@ -152,6 +162,7 @@ impl<D: Driver> Caller<D> {
             D::timed_out(self, time);
         }
 
+        let lost = if may_change(request) { Effect::Unknown } else { Effect::None };
         match outcome {
             Ok(Response::Error(reply)) => {
                 self.judge_first_cluster(Some(&reply));
@@ -160,7 +171,7 @@ impl<D: Driver> Caller<D> {
             }
             Ok(response) => {
                 self.answered(Subject::of(request));
-                Ok(response)
+                self.check_home(lost).map(|()| response)
             }
             Err(unanswered) => {
                 let attempt = unanswered.into_attempt();
@@ -168,8 +179,7 @@ impl<D: Driver> Caller<D> {
                 if matches!(attempt, Attempt::Lost(_)) {
                     self.route.rotate();
                 }
-                let effect = if may_change(request) { Effect::Unknown } else { Effect::None };
-                Err(self.failure(attempt, effect))
+                Err(self.failure(attempt, lost))
             }
         }
     }
@@ -184,7 +194,6 @@ impl<D: Driver> Caller<D> {
             self.judge_first_cluster(None);
         }
         self.route.answered();
-        self.successes += 1;
     }
 
     /// Waits at least `wait` before the next attempt, unless a redirect has just named the leader.
@@ -293,6 +302,7 @@ impl<D: Driver> Caller<D> {
             Attempt::Protocol(cause) => ClientError::Protocol { endpoint, cause, effect: lost },
             Attempt::Lost(cause) => match lost {
                 Effect::Unknown => ClientError::Unknown { endpoint, cause, code: None },
+                Effect::NotApplied => ClientError::NotSent { cause },
                 _ => ClientError::NoAnswer { endpoint, cause },
             },
         }
@@ -321,7 +331,7 @@ pub(crate) fn is_timeout(response: &Response) -> bool {
     matches!(response, Response::Error(reply) if reply.code == ErrorCode::DeadlineExceeded)
 }
 
-pub(super) fn effect_if_unsent(request: &Request<'_>) -> Effect {
+fn effect_if_unsent(request: &Request<'_>) -> Effect {
     if may_change(request) { Effect::NotApplied } else { Effect::None }
 }
 

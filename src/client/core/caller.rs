@@ -4,11 +4,10 @@ use super::Driver;
 use super::connection::Connection;
 use super::home::Home;
 use super::keeper::Keeper;
-use super::lineage::Lineage;
 use super::route::Route;
 use crate::ClientOptions;
 use crate::regions::Binding;
-use beachdb_base::{Nanos, RegionId};
+use beachdb_base::{ClusterUid, Nanos, RegionId};
 use beachdb_proto::internal::ClusterIdentity;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -30,21 +29,14 @@ pub(crate) struct Caller<D: Driver> {
     /// Set if a router owns this caller.
     pub binding: Option<Binding>,
     pub home: Home,
-    /// The endpoints come from a region map, so the caller must not move to an unrelated cluster.
-    pub has_mapped_endpoints: bool,
     /// When the current series of failed connection attempts began.
     pub unreachable_since: Option<Nanos>,
     pub next_leader_check: Nanos,
-    /// The cluster of the last request.
-    pub last_used: Lineage,
     /// Renews the leases of this caller and its siblings, while there are any.
     pub(super) keeper: Arc<Mutex<Weak<Keeper<D>>>>,
     /// A copy of [`Home::is_confirmed`], which saves each request a lock.
     pub(super) has_confirmed_home: bool,
-    /// The clusters of the handles that make the current request. A plain request has none.
-    pub(super) required: Vec<Lineage>,
-    /// The number of requests that have succeeded.
-    pub(super) successes: u64,
+
     /// The deadline of the current call if it makes several requests, and otherwise `Nanos::MAX`.
     pub(super) call_deadline: Nanos,
 }
@@ -64,8 +56,6 @@ impl<D: Driver> Caller<D> {
         Self {
             timeout: self.timeout,
             binding: self.binding.as_ref().and_then(Binding::region).map(Binding::to),
-            has_mapped_endpoints: self.has_mapped_endpoints,
-            last_used: self.last_used.clone(),
             ..Self::of_parts(driver, options, route, self.home.clone(), Arc::clone(&self.keeper))
         }
     }
@@ -89,14 +79,10 @@ impl<D: Driver> Caller<D> {
             explains: false,
             binding: None,
             home,
-            has_mapped_endpoints: false,
             unreachable_since: None,
             next_leader_check: Nanos::ZERO,
-            last_used: Lineage::default(),
             keeper,
             has_confirmed_home: false,
-            required: Vec::new(),
-            successes: 0,
             call_deadline: Nanos::MAX,
         }
     }
@@ -104,6 +90,16 @@ impl<D: Driver> Caller<D> {
     /// The endpoint in use, or the one to be tried next.
     pub fn endpoint(&self) -> &str {
         if self.connection.is_some() { self.route.asked() } else { self.route.next() }
+    }
+
+    /// The uid of the connected cluster, or none.
+    pub fn cluster_uid(&self) -> ClusterUid {
+        self.cluster().map_or(ClusterUid::NONE, |(_, found)| found.uid)
+    }
+
+    /// The region of the current connection, if its node has revealed it.
+    pub fn region(&self) -> Option<RegionId> {
+        Some(self.cluster()?.0)
     }
 
     /// The region and the cluster of the current connection, if its node has revealed them.

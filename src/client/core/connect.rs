@@ -1,8 +1,8 @@
 //! Finds a node of the client's own cluster.
 //!
 //! A *round* tries each address of each endpoint once, and ends at the first node of the client's
-//! [`Home`](super::home::Home). A client moves to a different cluster only after a complete round,
-//! by the rules of [`Round::successor`].
+//! [`Home`](super::home::Home). After a complete round, a client may move to a restored or
+//! recovered copy of its cluster. It never moves to an unrelated one.
 
 mod moved;
 mod round;
@@ -10,9 +10,8 @@ mod round;
 use super::call::Attempt;
 use super::connection::{Broken, Connection};
 use super::deadline::with_grace;
-use super::lineage::{Relation, replaced};
+use super::lineage::{Relation, wrong_cluster};
 use super::{Addresses, Caller, Driver, Health, Wire};
-use crate::Effect;
 use crate::regions::Binding;
 use beachdb_base::address::Address;
 use beachdb_base::{Nanos, RegionId, planted};
@@ -104,38 +103,29 @@ impl<D: Driver> Caller<D> {
         self.conclude(round, begun, deadline).await
     }
 
-    /// Ends a round that did not find the client's cluster. Moves to a successor if there is one.
+    /// Ends a round that did not find the client's cluster. Moves to a descendant if it can.
     async fn conclude(
         &mut self,
         mut round: Round<D::Wire>,
         begun: Nanos,
         deadline: Nanos,
     ) -> Result<(), Attempt> {
-        if let Some((endpoint, reply)) =
-            round.final_refusal(self.route.given(), self.home.is_known())
-        {
-            self.route.asking(endpoint);
-            return Err(Attempt::Refused(reply.clone()));
-        }
-
         // A short call may give a distant node too little time. So an unreachable address counts as
         // gone only after the client has tried for the whole connect timeout.
         let since = *self.unreachable_since.get_or_insert(begun);
         let waited_ns = u128::from(self.now().since(since));
         let has_waited = waited_ns >= self.options.connect_timeout.as_nanos();
-        let Some((endpoint, relation, mut connection)) =
-            round.successor(self.route.given(), &self.home, has_waited)
+        let given = self.route.given();
+        let Some((endpoint, mut connection)) = round.descendant(given, &self.home, has_waited)
         else {
-            return Err(round.failure());
+            let refusal = round.final_refusal(given, self.home.is_known(), has_waited);
+            let Some((endpoint, reply)) = refusal else { return Err(round.failure()) };
+            self.route.asking(endpoint);
+            return Err(Attempt::Refused(reply.clone()));
         };
 
-        let (region, found) = connection.cluster().expect("a successor has an identity");
+        let (region, found) = connection.cluster().expect("a descendant has an identity");
         self.route.asking(&endpoint);
-        if relation == Relation::Unrelated && (self.has_mapped_endpoints || self.home.is_pinned()) {
-            let refusal = replaced(self.home.uid(region), found.uid, Effect::NotApplied);
-            return Err(Attempt::Refused(refusal));
-        }
-
         self.home.move_to(&endpoint, region, found);
         self.unreachable_since = None;
         match self.complete(&mut connection, deadline).await {
@@ -225,7 +215,7 @@ impl<D: Driver> Caller<D> {
         };
         let connection = opened
             .and_then(|connection| self.check_node(connection, subject))
-            .map_err(|broken| round.failed(broken))
+            .map_err(|broken| round.failed_at(address, broken))
             .ok()?;
         let Some((region, found)) = connection.cluster() else { return Some(connection) };
 
@@ -234,8 +224,17 @@ impl<D: Driver> Caller<D> {
             Relation::Same if round.has_descendant_outside(region) => None,
             Relation::Same => Some(connection),
             _ if planted!(ClientTrustsAnyCluster) => Some(connection),
+            Relation::Unrelated if planted!(ClientFollowsUnrelated) && round.is_last() => {
+                self.home.move_to(endpoint, region, found);
+                Some(connection)
+            }
             relation => {
-                round.found_other(address, relation, self.home.uid(region), connection);
+                let reply = wrong_cluster(self.home.uid(region), found.uid);
+                if relation == Relation::Descendant {
+                    round.found_descendant(region, reply.message, connection);
+                } else {
+                    round.failed_at(address, Broken::Closed(reply, 0));
+                }
                 None
             }
         }

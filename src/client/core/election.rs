@@ -115,7 +115,7 @@ impl Succession {
     }
 
     async fn read(&mut self, caller: &mut Caller<impl Driver>) -> Result<(), ClientError> {
-        let queue = Queue::read(&mut *self.watcher.within(caller), &self.prefix, false).await?;
+        let queue = Queue::read(caller, &self.prefix, false).await?;
         self.watcher.continue_from(queue.seq.next());
         self.note(queue.first());
         self.queue = Some(queue);

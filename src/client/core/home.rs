@@ -1,7 +1,6 @@
 //! [`Home`]: the cluster that a client, its siblings, and their lease keepers all use.
 
-use super::keeper::Tenures;
-use super::lineage::{Lineage, Relation, replaced};
+use super::lineage::{Lineage, Relation, wrong_cluster};
 use super::{Caller, Driver};
 use crate::{Client, ClientError, Effect, ErrorCode, ErrorReply, locked};
 use beachdb_base::limits::MAX_MEMBERS;
@@ -9,7 +8,7 @@ use beachdb_base::region::RegionMap;
 use beachdb_base::{ClusterUid, RegionId};
 use beachdb_proto::internal::{ClusterIdentity, named_leader};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 
 /// A cluster, and the endpoints at which it has answered. Clones share the state.
 #[derive(Clone, Debug, Default)]
@@ -22,52 +21,27 @@ struct State {
     endpoints: BTreeMap<RegionId, Vec<String>>,
     /// What new connections have reported about the regions.
     map: RegionMap,
-    keepers: Vec<Weak<Tenures>>,
-    is_pinned: bool,
     /// The cluster has served a request, named its leader, or answered at two endpoints.
     is_confirmed: bool,
 }
 
 impl Home {
-    /// Sets whether even plain requests fail with `WRONG_CLUSTER` in an unrelated cluster.
-    pub fn pin(&self, is_pinned: bool) {
-        locked(&self.0).is_pinned = is_pinned;
-    }
-
-    /// Refuses an independent client that is connected to a different cluster.
-    pub fn check(&self, client: &Client) -> Result<(), ClientError> {
+    /// Refuses an independent client that is connected to a different cluster. With
+    /// `allows_descendant`, it accepts a restored or recovered copy.
+    pub fn check(&self, client: &Client, allows_descendant: bool) -> Result<(), ClientError> {
         let Some((region, found)) = client.core.cluster() else { return Ok(()) };
-        let own = self.uid(region);
-        if own.is_none() || own == found.uid {
-            return Ok(());
+        let lineage = &locked(&self.0).lineage;
+        match lineage.relation(region, found.uid) {
+            Relation::Same => Ok(()),
+            Relation::Descendant if allows_descendant => Ok(()),
+            _ => Err(client.core.refused(wrong_cluster(lineage.uid(region), found.uid))),
         }
-        let message = format!("this is cluster {}, but the client uses cluster {own}", found.uid);
-        Err(client.core.refused(ErrorReply::new(
-            ErrorCode::WrongCluster,
-            Effect::NotApplied,
-            message,
-        )))
     }
 
     /// Whether the choice of the cluster is final.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         locked(&self.0).is_confirmed
-    }
-
-    pub(crate) fn is_pinned(&self) -> bool {
-        locked(&self.0).is_pinned
-    }
-
-    pub(crate) fn lineage(&self) -> Lineage {
-        locked(&self.0).lineage.clone()
-    }
-
-    /// Lets the leases of this keeper end as soon as a client moves to an unrelated cluster.
-    pub(crate) fn add_keeper(&self, keeper: Weak<Tenures>) {
-        let keepers = &mut locked(&self.0).keepers;
-        keepers.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&keeper));
-        keepers.push(keeper);
     }
 
     pub(crate) fn is_known(&self) -> bool {
@@ -115,40 +89,45 @@ impl Home {
         relation
     }
 
-    /// Replaces this cluster with the one at `endpoint`.
+    /// Replaces this cluster with its descendant at `endpoint`.
     pub(crate) fn move_to(&self, endpoint: &str, region: RegionId, found: &ClusterIdentity) {
         let mut state = locked(&self.0);
-        let old = state.lineage.uid(region);
-        let relation = state.lineage.relation(region, found.uid);
+        let (old, new) = (state.lineage.uid(region), found.uid);
         state.adopt(endpoint, region, found);
-        let keepers: Vec<_> = state.keepers.iter().filter_map(Weak::upgrade).collect();
         drop(state);
 
-        let new = found.uid;
-        match relation {
-            // A sibling has already moved.
-            Relation::Same => {}
-            Relation::Descendant => log::warn!(
+        // A sibling may have moved already.
+        if old != new {
+            log::warn!(
                 "cluster: continuing in a restored or recovered cluster, because the old one no \
                  longer answers old={old} new={new} endpoint={endpoint}"
-            ),
-            Relation::Unrelated => log::warn!(
-                "cluster: continuing in an unrelated cluster, because it answers at every \
-                 endpoint old={old} new={new}"
-            ),
-        }
-
-        // A lock must not appear to be held while its client writes to a different cluster.
-        for keeper in keepers {
-            if keeper.lineage().relation(region, new) == Relation::Unrelated {
-                let reply = replaced(old, new, Effect::None);
-                keeper.end_all(ClientError::Refused { endpoint: endpoint.to_owned(), reply });
-            }
+            );
         }
     }
 }
 
+impl PartialEq for Home {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Home {}
+
 impl<D: Driver> Caller<D> {
+    /// Refuses a session or a lock whose `origin` is an unrelated cluster, which may have issued
+    /// the same numbers. Otherwise this caller stays with the cluster of `origin` from now on.
+    pub fn accept_handle(&self, origin: &Home) -> Result<(), ClientError> {
+        if *origin == self.home {
+            return Ok(());
+        }
+        let theirs = locked(&origin.0).lineage.clone();
+        let mut state = locked(&self.home.0);
+        state.lineage.merge(&theirs).map_err(|reply| self.refused(reply))?;
+        state.is_confirmed = true;
+        Ok(())
+    }
+
     /// Whether a sibling has chosen another cluster than that of the connection, before this caller
     /// has been served.
     pub fn is_astray(&self) -> bool {
@@ -176,14 +155,13 @@ impl<D: Driver> Caller<D> {
         if cannot_serve && !state.is_confirmed {
             state.lineage = Lineage::default();
             state.endpoints.clear();
-            self.last_used = Lineage::default();
         } else if let Some((region, found)) = self.cluster() {
             // The node may serve after an earlier refusal on the same connection.
             if !state.is_confirmed {
                 state.adopt(self.route.asked(), region, found);
                 state.is_confirmed = true;
             }
-            self.has_confirmed_home = true;
+            self.has_confirmed_home = state.lineage.relation(region, found.uid) == Relation::Same;
         }
     }
 }

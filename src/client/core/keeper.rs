@@ -11,11 +11,11 @@
 //!   renewal hangs in the network.
 //! - The renewals have their own connection, and no revocation waits for another.
 //! - All leases of a keeper come from one cluster. They end if an unrelated cluster replaces it.
-//! - The renewals run while there are handles.
+//! - The renewals run while there are handles. If their runtime shuts down, the leases end.
 
 use super::call::{BACKOFF, LAST_BACKOFF};
 use super::deadline::after;
-use super::lineage::Lineage;
+use super::home::Home;
 use super::signal::{Listener, Signal};
 use super::tenure::{LeaseState, Tenure};
 use super::{Caller, Driver};
@@ -23,7 +23,7 @@ use crate::{ClientError, locked};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{ClusterUid, LeaseId, Nanos};
 use beachdb_proto::{ErrorCode, LeaseIds, LeaseReply, LeaseRequest, Request};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -45,7 +45,10 @@ pub(crate) struct Keeper<D: Driver> {
     driver: D,
     /// The cluster that has granted the leases.
     uid: ClusterUid,
-    tenures: Arc<Tenures>,
+    home: Home,
+    kept: Mutex<Kept>,
+    /// Wakes the handles: tenures have changed.
+    has_news: Signal,
     /// Wakes the renewals: a lease is due earlier than they expect, or none is left.
     has_work: Signal,
     /// The caller of the last revocation, which keeps its connection for the next one.
@@ -53,13 +56,6 @@ pub(crate) struct Keeper<D: Driver> {
 }
 
 /// What is known about the leases of one keeper.
-#[derive(Debug, Default)]
-pub(crate) struct Tenures {
-    kept: Mutex<Kept>,
-    /// Wakes the handles: tenures have changed.
-    has_news: Signal,
-}
-
 #[derive(Debug, Default)]
 struct Kept {
     leases: BTreeMap<Slot, (LeaseId, Tenure)>,
@@ -69,9 +65,32 @@ struct Kept {
     next_due: Nanos,
     /// Why the last try failed; `None` after a reply.
     failure: Option<ClientError>,
-    lineage: Lineage,
+    /// The leases of locks whose keys are lost. They are renewed until their holders have stopped.
+    lost: BTreeSet<Slot>,
     /// Why all leases have ended. Nothing is renewed after this.
-    replacement: Option<ClientError>,
+    ending: Option<ClientError>,
+}
+
+/// The renewals of a keeper. If they are dropped before their end, all leases end.
+struct Renewals<D: Driver> {
+    keeper: Arc<Keeper<D>>,
+    is_complete: bool,
+}
+
+impl<D: Driver> Renewals<D> {
+    async fn run(mut self, caller: Caller<D>) {
+        self.keeper.renew(caller).await;
+        self.is_complete = true;
+    }
+}
+
+impl<D: Driver> Drop for Renewals<D> {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            let cause = "the thread or task that renews leases does not run".to_owned();
+            self.keeper.end_all(ClientError::NotSent { cause });
+        }
+    }
 }
 
 /// The leases of one request.
@@ -94,18 +113,18 @@ impl<D: Driver> Caller<D> {
         }
         let keeper = D::keeper_for(self);
         *known = Arc::downgrade(&keeper);
-        self.home.add_keeper(Arc::downgrade(&keeper.tenures));
         keeper
     }
 }
 
 impl<D: Driver> Keeper<D> {
     pub fn new(caller: &Caller<D>) -> Arc<Self> {
-        let kept = Mutex::new(Kept { lineage: caller.last_used.clone(), ..Kept::default() });
         Arc::new(Self {
             driver: caller.driver.clone(),
-            uid: connected_uid(caller),
-            tenures: Arc::new(Tenures { kept, has_news: Signal::default() }),
+            uid: caller.cluster_uid(),
+            home: caller.home.clone(),
+            kept: Mutex::default(),
+            has_news: Signal::default(),
             has_work: Signal::default(),
             revoker: Mutex::new(caller.sibling()),
         })
@@ -113,7 +132,7 @@ impl<D: Driver> Keeper<D> {
 
     /// Whether this keeper can take a lease of the cluster to which `caller` is connected.
     pub fn serves(&self, caller: &Caller<D>) -> bool {
-        self.uid == connected_uid(caller) && self.kept().replacement.is_none()
+        self.uid == caller.cluster_uid() && self.kept().ending.is_none()
     }
 
     pub(super) const fn driver(&self) -> &D {
@@ -121,12 +140,12 @@ impl<D: Driver> Keeper<D> {
     }
 
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        locked(&self.tenures.kept)
+        locked(&self.kept)
     }
 
     /// The cluster of all its leases.
-    pub(super) fn lineage(&self) -> Lineage {
-        self.tenures.lineage()
+    pub(super) const fn home(&self) -> &Home {
+        &self.home
     }
 
     /// Renews a lease from now on. If the renewals must start, they connect like `caller`.
@@ -137,23 +156,25 @@ impl<D: Driver> Keeper<D> {
         tenure: Tenure,
     ) -> Result<Slot, ClientError> {
         let mut kept = self.kept();
-        if let Some(error) = &kept.replacement {
+        if let Some(error) = &kept.ending {
             return Err(error.clone());
         }
-        if !kept.is_running {
-            let mut renewer = caller.sibling();
-            renewer.driver = renewer.driver.alone();
-            self.driver.spawn(Arc::clone(self).run(renewer)).map_err(|e| ClientError::NotSent {
-                cause: format!("cannot start the thread that renews leases: {e}"),
-            })?;
-            kept.is_running = true;
-        }
-
         let slot = Slot(kept.last_slot.0 + 1);
         kept.last_slot = slot;
         kept.leases.insert(slot, (id, tenure));
         if tenure.due() < kept.next_due {
             self.has_work.notify();
+        }
+        let was_running = std::mem::replace(&mut kept.is_running, true);
+        drop(kept);
+
+        if !was_running {
+            let mut renewer = caller.sibling();
+            renewer.driver = renewer.driver.alone();
+            let renewals = Renewals { keeper: Arc::clone(self), is_complete: false };
+            self.driver.spawn(renewals.run(renewer)).map_err(|e| ClientError::NotSent {
+                cause: format!("cannot start the thread that renews leases: {e}"),
+            })?;
         }
         Ok(slot)
     }
@@ -162,19 +183,43 @@ impl<D: Driver> Keeper<D> {
     pub(super) fn remove(&self, slot: Slot) -> Option<Tenure> {
         let mut kept = self.kept();
         let (_, tenure) = kept.leases.remove(&slot)?;
+        kept.lost.remove(&slot);
         if kept.leases.is_empty() {
             self.has_work.notify();
         }
         Some(tenure)
     }
 
+    /// The tenure that the handle reports.
     pub(super) fn tenure(&self, slot: Slot) -> Tenure {
-        self.kept().leases[&slot].1
+        let kept = self.kept();
+        match kept.leases.get(&slot) {
+            Some((_, tenure)) if !kept.lost.contains(&slot) => *tenure,
+            _ => Tenure::ENDED,
+        }
+    }
+
+    /// Records that the key of a lock is lost.
+    pub(super) fn lose(&self, slot: Slot) {
+        let mut kept = self.kept();
+        if kept.leases.contains_key(&slot) {
+            kept.lost.insert(slot);
+        }
+        self.has_news.notify();
+    }
+
+    fn end_all(&self, error: ClientError) {
+        let mut kept = self.kept();
+        kept.ending = Some(error);
+        for (_, tenure) in kept.leases.values_mut() {
+            *tenure = Tenure::ENDED;
+        }
+        self.has_news.notify();
     }
 
     pub(super) fn failure(&self) -> Option<ClientError> {
         let kept = self.kept();
-        kept.replacement.as_ref().or(kept.failure.as_ref()).cloned()
+        kept.ending.as_ref().or(kept.failure.as_ref()).cloned()
     }
 
     /// Waits at most `time` while a lease has the state `before`, and returns its state.
@@ -186,7 +231,7 @@ impl<D: Driver> Keeper<D> {
     ) -> LeaseState {
         let end = after(self.driver.now(), time);
         loop {
-            let news = self.tenures.has_news.listen();
+            let news = self.has_news.listen();
             let (tenure, now) = (self.tenure(slot), self.driver.now());
             let state = tenure.state(now);
             if state != before || now >= end {
@@ -209,12 +254,12 @@ impl<D: Driver> Keeper<D> {
             std::mem::replace(&mut *idle, unconnected)
         };
         caller.timeout = time;
-        let revoked = caller.within(&mut self.lineage()).revoke_lease(id).await;
+        let revoked = caller.revoke_lease(id).await;
         *locked(&self.revoker) = caller;
         revoked
     }
 
-    async fn run(self: Arc<Self>, mut caller: Caller<D>) {
+    async fn renew(&self, mut caller: Caller<D>) {
         let mut backoff = BACKOFF;
         let mut patience = FIRST_TRY;
         while let Some(round) = self.next_round().await {
@@ -223,10 +268,7 @@ impl<D: Driver> Keeper<D> {
             let sent = caller.now();
             let until = caller.after(time);
             let deadline = caller.deadline().max(until);
-            let mut lineage = self.lineage();
-            let renew = Request::Lease(request);
-            let response = caller.within(&mut lineage).try_once(&renew, until, deadline).await;
-            self.kept().lineage = lineage;
+            let response = caller.try_once(&Request::Lease(request), until, deadline).await;
 
             match caller.as_leases(&request, response) {
                 Ok(reply) => {
@@ -234,14 +276,8 @@ impl<D: Driver> Keeper<D> {
                     patience = FIRST_TRY;
                     self.renewed(&round, sent, &reply);
                 }
-                // The client has moved to an unrelated cluster. A refused HELLO has the same code,
-                // but leaves no connection.
-                Err(error)
-                    if error.code() == Some(ErrorCode::WrongCluster)
-                        && caller.connection.is_some() =>
-                {
-                    self.tenures.end_all(error)
-                }
+                // An unrelated cluster answers at every endpoint.
+                Err(error) if error.code() == Some(ErrorCode::WrongCluster) => self.end_all(error),
                 Err(error) => {
                     if Duration::from_nanos(caller.now().since(sent)) >= time / 2 {
                         patience = (2 * patience).min(caller.timeout.max(FIRST_TRY));
@@ -283,7 +319,7 @@ impl<D: Driver> Keeper<D> {
 
     fn renewed(&self, round: &Round, sent: Nanos, reply: &LeaseReply) {
         let mut kept = self.kept();
-        if kept.replacement.is_some() {
+        if kept.ending.is_some() {
             return;
         }
         kept.failure = None;
@@ -292,23 +328,6 @@ impl<D: Driver> Keeper<D> {
             if let Some((_, tenure)) = kept.leases.get_mut(slot) {
                 *tenure = Tenure::new(sent, info.ttl_ms);
             }
-        }
-        self.tenures.has_news.notify();
-    }
-}
-
-impl Tenures {
-    /// The cluster of all these leases.
-    pub fn lineage(&self) -> Lineage {
-        locked(&self.kept).lineage.clone()
-    }
-
-    /// Ends the leases, because an unrelated cluster has replaced theirs.
-    pub fn end_all(&self, error: ClientError) {
-        let mut kept = locked(&self.kept);
-        kept.replacement = Some(error);
-        for (_, tenure) in kept.leases.values_mut() {
-            *tenure = Tenure::new(Nanos::ZERO, 0);
         }
         self.has_news.notify();
     }
@@ -329,10 +348,6 @@ impl Kept {
             most_time: left.filter(|left| !left.is_zero()).min().unwrap_or(Duration::MAX) / 2,
         }
     }
-}
-
-fn connected_uid(caller: &Caller<impl Driver>) -> ClusterUid {
-    caller.cluster().map_or(ClusterUid::NONE, |(_, found)| found.uid)
 }
 
 #[cfg(test)]

@@ -1,16 +1,17 @@
 //! The requests about leases, and [`KeptLease`], which is renewed while it exists.
 
+use super::home::Home;
 use super::keeper::{Keeper, Slot};
-use super::lineage::Lineage;
+use super::lock::Place;
 use super::signal::Signal;
 use super::tenure::{LeaseState, Tenure};
 use super::{Caller, Driver};
-use crate::ClientError;
+use crate::{ClientError, locked};
 use beachdb_base::limits::MAX_LEASE_TTL_MS;
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_proto::{ErrorCode, LeaseIds, LeaseInfo, LeaseReply, LeaseRequest, Request, Response};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 impl<D: Driver> Caller<D> {
@@ -100,7 +101,9 @@ pub(crate) struct KeptLease<D: Driver> {
     id: LeaseId,
     ttl: Duration,
     /// The timeout of this lease's client. Clients with different timeouts share a keeper.
-    timeout: Duration,
+    pub timeout: Duration,
+    /// The key of a lock, and the caller that will watch it. The first wait starts the watch.
+    unwatched: Mutex<Option<Box<(Caller<D>, Place)>>>,
 }
 
 impl<D: Driver> KeptLease<D> {
@@ -109,7 +112,13 @@ impl<D: Driver> KeptLease<D> {
         let LeaseInfo { id, ttl_ms, .. } = info;
         let keeper = caller.keeper();
         let slot = keeper.add(caller, id, Tenure::new(sent, ttl_ms))?;
-        Ok(Self { keeper, slot, id, ttl: Duration::from_millis(ttl_ms), timeout: caller.timeout })
+        let ttl = Duration::from_millis(ttl_ms);
+        Ok(Self { keeper, slot, id, ttl, timeout: caller.timeout, unwatched: Mutex::default() })
+    }
+
+    /// Lets [`Self::wait_lost`] also notice the loss of this key.
+    pub(super) fn depend_on(&self, caller: &Caller<D>, place: &Place) {
+        *locked(&self.unwatched) = Some(Box::new((caller.sibling(), place.clone())));
     }
 
     pub const fn id(&self) -> LeaseId {
@@ -125,8 +134,8 @@ impl<D: Driver> KeptLease<D> {
     }
 
     /// The cluster of this lease.
-    pub fn lineage(&self) -> Lineage {
-        self.keeper.lineage()
+    pub fn home(&self) -> &Home {
+        self.keeper.home()
     }
 
     pub fn state(&self) -> LeaseState {
@@ -144,6 +153,26 @@ impl<D: Driver> KeptLease<D> {
     /// Waits at most `time` while the lease has the state `before`, and returns its state.
     pub async fn wait_while(&self, before: LeaseState, time: Duration) -> LeaseState {
         self.keeper.wait_while(self.slot, before, time).await
+    }
+
+    /// Waits at most `time` until the lease is no longer held, or the key of its lock is lost.
+    pub async fn wait_lost(&self, time: Duration) -> LeaseState {
+        let unwatched = locked(&self.unwatched).take();
+        if let Some((mut caller, place)) = unwatched.map(|it| *it) {
+            // The watch runs in the background, so that a silent network cannot delay the doubt.
+            let (keeper, slot) = (Arc::clone(&self.keeper), self.slot);
+            let watch = async move {
+                let is_over =
+                    || keeper.tenure(slot).state(keeper.driver().now()) == LeaseState::Ended;
+                caller.watch_place(&place, is_over).await;
+                keeper.lose(slot);
+            };
+            // Without the watch, nothing shows that the lock is still held.
+            if self.driver().spawn(watch).is_err() {
+                self.keeper.lose(slot);
+            }
+        }
+        self.wait_while(LeaseState::Held, time).await
     }
 
     /// Ends the lease, unless it has ended before.

@@ -9,16 +9,19 @@ use super::{Caller, Driver};
 use crate::{ClientError, LeaseState, TxnBuilder, WatchOptions};
 use beachdb_base::batch::BatchError;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn};
-use beachdb_base::{LeaseId, Nanos, SequenceNumber};
+use beachdb_base::{LeaseId, Nanos, SequenceNumber, planted};
 use beachdb_proto::{ErrorCode, Opcode, Response, text};
 use std::time::Duration;
 
 /// The key of a contender. It exists as long as the contender's lease.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Place {
     prefix: Vec<u8>,
     key: Vec<u8>,
     created: SequenceNumber,
+    lease: LeaseId,
+    /// The contender leads an election, and so may change the key's value.
+    may_proclaim: bool,
 }
 
 impl Place {
@@ -30,13 +33,23 @@ impl Place {
         self.created.0
     }
 
-    /// A compare that holds while the key exists.
-    pub fn guard(&self) -> Compare {
-        let target = CompareTarget::Created(self.created);
-        Compare { start: self.key.clone(), end: None, target, is: CompareIs::Equal }
+    /// The compares that hold while the key has its place in the queue.
+    pub fn guard(&self) -> Vec<Compare> {
+        // A key leaves the queue if it is deleted, or if a put detaches it from its lease.
+        let mut targets = vec![CompareTarget::Created(self.created)];
+        if !planted!(GuardIgnoresLease) {
+            targets.push(CompareTarget::Lease(self.lease));
+            // A later put could attach the key again, after the next contender has got the lock.
+            if !self.may_proclaim {
+                targets.push(CompareTarget::Modified(self.created));
+            }
+        }
+        let compare =
+            |target| Compare { start: self.key.clone(), end: None, target, is: CompareIs::Equal };
+        targets.into_iter().map(compare).collect()
     }
 
-    /// A transaction that succeeds while the key exists. With a `value`, it also sets the key.
+    /// A transaction that succeeds while the guard holds. With a `value`, it also sets the key.
     pub fn guarded(&self, value: Option<&[u8]>) -> Txn {
         let txn = TxnBuilder::new(()).compare(self.guard());
         match value {
@@ -50,10 +63,18 @@ impl Place {
     }
 }
 
+/// What a contender wants.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Contest {
+    Lock,
+    Election,
+}
+
 impl<D: Driver> Caller<D> {
     /// Joins the queue for the lock `name`. The contender's key gets `value`.
     pub async fn contend(
         &mut self,
+        contest: Contest,
         name: &[u8],
         value: &[u8],
         ttl: Duration,
@@ -71,8 +92,7 @@ impl<D: Driver> Caller<D> {
             let key = queue::key(&prefix, lease.id());
             let txn = TxnBuilder::new(()).if_absent(&key).put_with_lease(&key, value, lease.id());
             let txn = txn.or_else().get(&key).build();
-            let committed = caller.within(&mut lease.lineage()).commit_repeatedly(&txn).await;
-            let result = match committed {
+            let result = match caller.commit_repeatedly(&txn).await {
                 Ok(result) => result,
                 Err(error) => {
                     lease.abandon(caller.deadline()).await;
@@ -91,7 +111,10 @@ impl<D: Driver> Caller<D> {
                 },
                 _ => return Err(caller.unexpected(Opcode::Txn, &Response::Txn(result))),
             };
-            return Ok((lease, Place { prefix, key, created }));
+            let may_proclaim = contest == Contest::Election;
+            let place = Place { prefix, key, created, lease: lease.id(), may_proclaim };
+            lease.depend_on(&caller, &place);
+            return Ok((lease, place));
         }
     }
 
@@ -124,13 +147,14 @@ impl<D: Driver> Caller<D> {
     /// Joins the queue, and waits at most `wait` for the lock.
     pub async fn try_lock(
         &mut self,
+        contest: Contest,
         name: &[u8],
         value: &[u8],
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<(KeptLease<D>, Place)>, ClientError> {
         let mut caller = self.as_one_call(wait);
-        let (lease, place) = caller.contend(name, value, ttl).await?;
+        let (lease, place) = caller.contend(contest, name, value, ttl).await?;
         Ok(caller.try_acquire(&lease, &place, wait).await?.then_some((lease, place)))
     }
 
@@ -141,8 +165,9 @@ impl<D: Driver> Caller<D> {
         place: &Place,
         deadline: Nanos,
     ) -> Result<bool, ClientError> {
+        self.accept_handle(lease.home())?;
         loop {
-            let step = self.within(&mut lease.lineage()).check_turn(lease, place, deadline).await;
+            let step = self.check_turn(lease, place, deadline).await;
             let is_late = self.left(deadline).is_zero();
             match step {
                 Ok(is_first) if is_first || is_late => return Ok(is_first),
@@ -162,7 +187,8 @@ impl<D: Driver> Caller<D> {
         deadline: Nanos,
     ) -> Result<bool, ClientError> {
         let queue = Queue::read(self, &place.prefix, true).await?;
-        let own = queue.find(&place.key, place.created).ok_or_else(|| place.lost())?;
+        let own = queue.find(&place.key, place.created).filter(|own| own.modified == own.created);
+        let own = own.ok_or_else(|| place.lost())?;
 
         // The oldest key holds the lock.
         let Some(predecessor) = queue.predecessor(own) else {
@@ -187,6 +213,34 @@ impl<D: Driver> Caller<D> {
                 return Ok(false);
             }
         }
+    }
+
+    /// Returns when the guard of `place` no longer holds, or soon after `is_over` returns true.
+    pub(super) async fn watch_place(&mut self, place: &Place, is_over: impl Fn() -> bool) {
+        while !is_over() {
+            match self.wait_for_change(place, &is_over).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) if error.code() == Some(ErrorCode::WrongCluster) => return,
+                // The lease covers an outage.
+                Err(error) => self.pause_after(&error).await,
+            }
+        }
+    }
+
+    /// Returns whether the guard holds. If it does, it first waits for a change of the key.
+    async fn wait_for_change(
+        &mut self,
+        place: &Place,
+        is_over: impl Fn() -> bool,
+    ) -> Result<bool, ClientError> {
+        let result = self.commit(&place.guarded(None)).await?;
+        if !result.succeeded {
+            return Ok(false);
+        }
+        let mut watcher = Watcher::new(WatchOptions::key(&place.key).from(result.seq.next()));
+        while !is_over() && watcher.wait_at_most(self, Duration::MAX).await?.is_empty() {}
+        Ok(true)
     }
 }
 

@@ -12,7 +12,6 @@
 //!
 //! A waiting contender watches only its predecessor, so a release wakes only one of them.
 
-use super::lineage::Lineage;
 use super::{Caller, Driver};
 use crate::ClientError;
 use beachdb_base::batch::prefix_end;
@@ -52,7 +51,6 @@ impl Queue {
         keys_only: bool,
     ) -> Result<Self, ClientError> {
         let mut caller = caller.as_one_call(Duration::ZERO);
-        let mut lineage = Lineage::default();
         let mut queue =
             Self { prefix: prefix.to_vec(), seq: SequenceNumber::ZERO, by_key: BTreeMap::new() };
         let mut start = prefix.to_vec();
@@ -64,7 +62,7 @@ impl Queue {
             let snapshot = queue.seq;
             let read = TxnOp::Read { start, end, limit: 0, keys_only, count: false, snapshot };
             let txn = Txn { then_ops: vec![read], ..Txn::default() };
-            let result = caller.within(&mut lineage).commit(&txn).await?;
+            let result = caller.commit(&txn).await?;
             let [OpResult::Read { entries, more, .. }] = &result.ops[..] else {
                 return Err(caller.unexpected(Opcode::Txn, &Response::Txn(result)));
             };

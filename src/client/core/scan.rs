@@ -1,6 +1,5 @@
 //! [`Pager`]: the progress of a scan through its pages.
 
-use super::lineage::Lineage;
 use super::{Caller, Driver};
 use crate::{ClientError, ScanOptions};
 use beachdb_base::SequenceNumber;
@@ -23,7 +22,6 @@ pub(crate) struct Pager {
     more: bool,
     /// The key that was returned last.
     last: Option<Bytes>,
-    lineage: Lineage,
     /// The error from the last fetch. It is kept until [`Pager::pop`] returns it.
     failure: Option<ClientError>,
 }
@@ -37,7 +35,6 @@ impl Pager {
             resume: Vec::new(),
             more: true,
             last: None,
-            lineage: Lineage::default(),
             failure: None,
         }
     }
@@ -66,8 +63,8 @@ impl Pager {
         self.page.is_empty() && self.more && self.left > 0
     }
 
-    /// The request for the next page, and the cluster that must answer it.
-    pub fn request(&mut self) -> (ScanRequest<'_>, &mut Lineage) {
+    /// The request for the next page.
+    pub fn request(&self) -> ScanRequest<'_> {
         let page_entries = match self.options.page_entries {
             0 => u32::MAX,
             n => n,
@@ -76,7 +73,7 @@ impl Pager {
             Some(prefix) => ScanRange::Prefix(prefix),
             None => ScanRange::Range { start: &self.options.start, end: &self.options.end },
         };
-        let request = ScanRequest {
+        ScanRequest {
             range,
             resume: &self.resume,
             snapshot: self.options.snapshot,
@@ -84,8 +81,7 @@ impl Pager {
             max_bytes: 0,
             keys_only: self.options.keys_only,
             reverse: self.options.reverse,
-        };
-        (request, &mut self.lineage)
+        }
     }
 
     /// Takes the outcome of [`Pager::request`], and returns the page's age.
@@ -107,9 +103,7 @@ impl Pager {
 
     /// Fetches the next page, and returns its age. The first page fixes the read snapshot.
     pub async fn fetch(&mut self, caller: &mut Caller<impl Driver>) -> Option<Staleness> {
-        let is_stale = self.options.stale;
-        let (request, lineage) = self.request();
-        let outcome = caller.within(lineage).read_page(&request, is_stale).await;
+        let outcome = caller.read_page(&self.request(), self.options.stale).await;
         if let Ok((reply, _)) = &outcome {
             self.options.snapshot = reply.snapshot;
         }

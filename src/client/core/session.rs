@@ -1,13 +1,14 @@
 //! The rules of exactly-once writes. [`crate::session`] states their invariants.
 
 use super::call::BACKOFF;
+use super::home::Home;
 use super::keys::{Outcome, Write};
-use super::lineage::Lineage;
 use super::{Caller, Driver};
 use crate::ClientError;
-use beachdb_base::Nanos;
+use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_SESSION_WINDOW;
+use beachdb_base::{Nanos, RegionId, planted};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Registered, Request, Response};
 use std::collections::BTreeSet;
 
@@ -26,14 +27,17 @@ pub struct SessionState {
     window: u64,
     next: u64,
     open: BTreeSet<u64>,
-    pub(crate) lineage: Lineage,
+    pub(crate) home: Home,
+    /// The region that has registered it.
+    pub(crate) region: RegionId,
 }
 
 impl SessionState {
-    pub(crate) fn new(registered: Registered, lineage: Lineage) -> Self {
+    pub(crate) fn new(registered: Registered, home: Home, region: RegionId) -> Self {
         // A newer server may offer a larger window than this version's batches allow.
         let window = registered.window.min(MAX_SESSION_WINDOW.into()).into();
-        Self { client_id: registered.client_id, window, next: 1, open: BTreeSet::new(), lineage }
+        let client_id = registered.client_id;
+        Self { client_id, window, next: 1, open: BTreeSet::new(), home, region }
     }
 
     /// The id that the cluster gave out.
@@ -67,36 +71,27 @@ impl SessionState {
         self.open.remove(&sequence);
     }
 
+    pub(crate) fn end_all(&mut self) {
+        self.open.clear();
+    }
+
     /// Stamps `batch` with the session's id, this sequence, and the current *acked below*.
     pub fn number(&self, sequence: u64, batch: &mut WriteBatch) {
         batch.set_client(self.client_id, sequence, self.acked_below());
     }
 }
 
-/// How a write has ended in one session.
-pub(crate) enum Ending<T> {
-    Done(Result<T, ClientError>),
-    /// This endpoint has reported that the session no longer exists. The write was not applied, so
-    /// it may be sent in a new session.
-    Evicted(String),
-}
-
 impl<D: Driver> Caller<D> {
-    /// Registers a session in `lineage`, and retries until the deadline. A lost reply leaves an
-    /// unused session behind.
-    pub async fn register(
-        &mut self,
-        mut lineage: Lineage,
-        deadline: Nanos,
-    ) -> Result<SessionState, ClientError> {
+    /// Registers a session, and retries until the deadline. A lost reply leaves an unused session
+    /// behind.
+    pub async fn register(&mut self, deadline: Nanos) -> Result<SessionState, ClientError> {
         let mut backoff = BACKOFF;
         loop {
             let until = self.try_deadline(deadline);
-            let tried =
-                self.within(&mut lineage).try_once(&Request::Register, until, deadline).await;
-            let error = match tried {
+            let error = match self.try_once(&Request::Register, until, deadline).await {
                 Ok(Response::Registered(registered)) => {
-                    return Ok(SessionState::new(registered, lineage));
+                    let region = self.region().unwrap_or(RegionId::FIRST);
+                    return Ok(SessionState::new(registered, self.home.clone(), region));
                 }
                 Ok(other) => return Err(self.unexpected(Opcode::Register, &other)),
                 Err(error) => error,
@@ -112,33 +107,22 @@ impl<D: Driver> Caller<D> {
         }
     }
 
-    /// Sends a write until its outcome is known or its time is over. `number` stamps the batch with
-    /// the session's numbers before each attempt.
-    pub async fn write_in_session<T: Outcome>(
+    /// Waits before the retry of a write whose last attempt has failed with `error`. Returns the
+    /// error of the whole write if no time is left.
+    pub async fn pause_before_retry(
         &mut self,
-        write: &mut Write<'_>,
         open: &mut Open,
-        lineage: &mut Lineage,
-        number: impl Fn(&mut WriteBatch),
-    ) -> Ending<T> {
-        let mut backoff = BACKOFF;
-        loop {
-            number(write.batch.to_mut());
-            let tried = self.within(lineage).try_write(write, open.deadline).await;
-            match open.judge(tried) {
-                Verdict::Done(outcome) => return Ending::Done(outcome),
-                Verdict::NewSession(endpoint) => return Ending::Evicted(endpoint),
-                Verdict::Again(error) => {
-                    self.move_on(&error);
-                    if !self.back_off(&mut backoff, error.retry_after(), open.deadline).await {
-                        return Ending::Done(Err(open.honest(error)));
-                    }
-                }
-            }
+        error: &ClientError,
+    ) -> Result<(), ClientError> {
+        self.move_on(error);
+        if self.back_off(&mut open.backoff, error.retry_after(), open.deadline).await {
+            return Ok(());
         }
+        Err(open.honest(error.clone()))
     }
 
-    async fn try_write<T: Outcome>(
+    /// Makes one attempt of a write whose batch has the numbers of a session.
+    pub async fn try_write<T: Outcome>(
         &mut self,
         write: &Write<'_>,
         deadline: Nanos,
@@ -161,16 +145,6 @@ pub(crate) fn without_session(error: ClientError) -> ClientError {
     }
 }
 
-/// Whether a write has failed because an unrelated cluster has replaced that of its session.
-#[cfg(feature = "tokio")]
-pub(crate) fn is_replaced(
-    error: &ClientError,
-    session: &Lineage,
-    caller: &Caller<impl Driver>,
-) -> bool {
-    error.code() == Some(ErrorCode::WrongCluster) && session.excludes(&caller.last_used)
-}
-
 /// A write that has no outcome yet.
 #[derive(Debug)]
 pub(crate) struct Open {
@@ -180,6 +154,7 @@ pub(crate) struct Open {
     pub maybe_applied: bool,
     /// All its attempts go to one region, because a router owns the client.
     has_one_region: bool,
+    backoff: Backoff,
 }
 
 /// What the outcome of a try means for its write.
@@ -195,7 +170,8 @@ pub(crate) enum Verdict<T> {
 impl Open {
     pub fn new(sequence: u64, caller: &Caller<impl Driver>) -> Self {
         let has_one_region = caller.binding.is_some();
-        Self { sequence, deadline: caller.deadline(), maybe_applied: false, has_one_region }
+        let deadline = caller.deadline();
+        Self { sequence, deadline, maybe_applied: false, has_one_region, backoff: BACKOFF }
     }
 
     pub fn judge<T>(&mut self, outcome: Result<T, ClientError>) -> Verdict<T> {
@@ -203,6 +179,13 @@ impl Open {
             Ok(done) => return Verdict::Done(Ok(done)),
             Err(error) => error,
         };
+        // Every attempt gets the outcome that the session has stored.
+        if let ClientError::Refused { reply, .. } = &error
+            && reply.is_stored_outcome()
+            && !planted!(StoredRefusalIsUnknown)
+        {
+            return Verdict::Done(Err(error));
+        }
         match (error.code(), error.effect()) {
             (Some(ErrorCode::UnknownSession), _) if self.maybe_applied => {
                 Verdict::Done(Err(self.honest(error)))
@@ -215,8 +198,6 @@ impl Open {
                 }
                 _ => String::new(),
             }),
-            // The session stores this outcome, so every attempt gets the same one.
-            (Some(ErrorCode::ConditionFailed), _) => Verdict::Done(Err(error)),
             // The region checks its range only after it has found that the session has no outcome
             // of this write.
             (Some(ErrorCode::Moved | ErrorCode::CrossRegion), _) if self.has_one_region => {

@@ -24,8 +24,9 @@ pub enum LeaseState {
     /// No renewal was acknowledged in time, so the lease may have expired. Stop all work that
     /// depends on it. The renewals continue, and lead to one of the other two states.
     InDoubt,
-    /// The cluster has ended the lease and deleted its keys, or an unrelated cluster has replaced
-    /// that cluster. This state is final.
+    /// The cluster has ended the lease and deleted its keys. This state is final. It also means
+    /// that the key of a lock is lost, an unrelated cluster answers at every endpoint, or the
+    /// client's runtime has shut down.
     Ended,
 }
 
@@ -39,6 +40,8 @@ pub(crate) struct Tenure {
 }
 
 impl Tenure {
+    pub const ENDED: Self = Self::new(Nanos::ZERO, 0);
+
     /// After the reply to a request that was sent at `sent`. A TTL of 0 means that the lease has
     /// ended.
     pub const fn new(sent: Nanos, ttl_ms: u64) -> Self {

@@ -1,7 +1,6 @@
 //! [`Watcher`]: the rules of a watch. [`crate::watch`] states their invariants.
 
 use super::call::{BACKOFF, LAST_BACKOFF};
-use super::lineage::{Lineage, Within};
 use super::{Caller, Driver};
 use crate::{ChangesReply, ClientError, WatchOptions};
 use beachdb_base::change::Change;
@@ -31,7 +30,6 @@ pub(crate) struct Watcher {
     /// Before the next request, after a failure.
     pause: Duration,
     is_over: bool,
-    lineage: Lineage,
     /// The error from fetching the starting position. It is kept until the first read returns it.
     start_failure: Option<ClientError>,
 }
@@ -47,7 +45,6 @@ impl Watcher {
             quiet_replies: 0,
             pause: Duration::ZERO,
             is_over: false,
-            lineage: Lineage::default(),
             start_failure: None,
         }
     }
@@ -59,9 +56,6 @@ impl Watcher {
             watcher.start_failure = watcher.wait_at_most(caller, Duration::ZERO).await.err();
             // Programs rely on a first read that does not wait.
             watcher.is_calm = false;
-        } else {
-            // The position comes from the cluster that this client has used so far.
-            watcher.lineage = caller.last_used.clone();
         }
         watcher
     }
@@ -108,16 +102,24 @@ impl Watcher {
             if let Some(change) = self.pop() {
                 return Some(Ok(change));
             }
-            match self.wait_at_most(caller, Duration::MAX).await {
-                Ok(changes) => self.received = changes.into(),
-                Err(error) if self.has_begun && error.safe_to_retry() => {}
-                Err(error) => {
-                    self.is_over = true;
-                    return Some(Err(error));
-                }
+            if let Err(error) = self.receive(caller).await {
+                return Some(Err(error));
             }
         }
         None
+    }
+
+    /// Waits for one reply, and keeps its changes for [`Self::pop`]. An error ends the watch.
+    pub async fn receive(&mut self, caller: &mut Caller<impl Driver>) -> Result<(), ClientError> {
+        match self.wait_at_most(caller, Duration::MAX).await {
+            Ok(changes) => self.received = changes.into(),
+            Err(error) if self.has_begun && error.safe_to_retry() => {}
+            Err(error) => {
+                self.is_over = true;
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     pub fn next_seq(&self) -> SequenceNumber {
@@ -126,11 +128,6 @@ impl Watcher {
 
     pub const fn has_begun(&self) -> bool {
         self.has_begun
-    }
-
-    /// For reads from the cluster of this watch, between two waits.
-    pub(super) fn within<'c, D: Driver>(&'c mut self, caller: &'c mut Caller<D>) -> Within<'c, D> {
-        caller.within(&mut self.lineage)
     }
 
     /// Continues with the changes of this sequence number.
@@ -153,7 +150,6 @@ impl Watcher {
 
         let wait = Duration::from_millis(wait_ms.into());
         let mut caller = caller.as_one_call(wait);
-        let mut caller = caller.within(&mut self.lineage);
         let longest_pause = wait.saturating_add(caller.timeout / 2);
         caller.pause(pause.min(longest_pause)).await;
         if checks_node && let Some(key) = self.options.first_key() {

@@ -71,9 +71,10 @@ impl Lease {
     }
 
     /// Waits at most `time` until the lease is no longer held, and returns its state.
-    /// [`Duration::MAX`] waits without a limit.
+    /// [`Duration::MAX`] waits without a limit. From the first call on, the lease of a lock also
+    /// ends if the lock's key is deleted or overwritten.
     pub fn wait_lost(&self, time: Duration) -> LeaseState {
-        block_on(self.0.wait_while(LeaseState::Held, time))
+        block_on(self.0.wait_lost(time))
     }
 
     /// Waits at most `time` until the lease is no longer in doubt, and returns its state.

@@ -2,7 +2,6 @@
 //! bulk writes.
 
 use super::{Regions, cross_region, no_region};
-use crate::core::lineage::Lineage;
 use crate::core::scan::Page;
 use crate::scan::read_page;
 use crate::{ClientError, Written};
@@ -20,7 +19,6 @@ impl Regions {
         request: &ScanRequest<'_>,
         is_stale: bool,
         snapshots: &mut Vec<(RegionId, SequenceNumber)>,
-        lineage: &mut Lineage,
     ) -> Result<Page, ClientError> {
         let left = KeyRange {
             start: request.first_key().to_vec(),
@@ -42,16 +40,11 @@ impl Regions {
                     }
                 };
                 let is_next_region = snapshots.last().is_none_or(|(last, _)| *last != region);
-                if is_next_region && regions.is_fixed {
-                    *lineage = Lineage::default();
-                }
 
                 let request = ScanRequest { snapshot, ..*request };
                 let page = match regions.map.get(region).filter(|_| regions.is_fixed).cloned() {
-                    Some(cluster) => {
-                        regions.page_of_cluster(&cluster, &left, request, is_stale, lineage)?
-                    }
-                    None => read_page(regions.client(region)?, &request, is_stale, lineage)?,
+                    Some(cluster) => regions.page_of_cluster(&cluster, &left, request, is_stale)?,
+                    None => read_page(regions.client(region)?, &request, is_stale)?,
                 };
                 if is_next_region {
                     snapshots.push((region, page.0.snapshot));
@@ -68,7 +61,6 @@ impl Regions {
         left: &KeyRange,
         request: ScanRequest<'_>,
         is_stale: bool,
-        lineage: &mut Lineage,
     ) -> Result<Page, ClientError> {
         let begins_here = if request.reverse {
             cluster.range.reaches(&left.end)
@@ -84,7 +76,6 @@ impl Regions {
             self.client(cluster.id)?,
             &ScanRequest { range, resume: b"", ..request },
             is_stale,
-            lineage,
         )?;
         if page.0.resume.is_none() && part != *left {
             page.0.resume = Some(if request.reverse { part.start } else { part.end });

@@ -99,7 +99,8 @@ impl World {
 #[test]
 fn a_window_that_is_larger_than_a_batch_can_say_is_cut() {
     let registered = Registered { client_id: 7, applied: SequenceNumber(1), window: 1_000 };
-    let mut state = SessionState::new(registered, Lineage::default());
+    let mut state =
+        SessionState::new(registered, Default::default(), beachdb_base::RegionId::FIRST);
     let mut last = 0;
     while !state.is_full() {
         last = state.begin();

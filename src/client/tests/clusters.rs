@@ -95,6 +95,11 @@ fn assert_stays(client: &mut Client) {
     assert!(error.safe_to_retry(), "{error}");
 }
 
+#[track_caller]
+fn assert_refuses(client: &mut Client) {
+    assert_eq!(cluster_of(client).unwrap_err().code(), Some(ErrorCode::WrongCluster));
+}
+
 fn two_nodes(program: Program) -> ([Host; 2], Client) {
     let hosts = [program; 2].map(Host::new);
     let mut client = client_of(hosts.iter().map(|host| &host.endpoint));
@@ -141,16 +146,20 @@ fn only_a_siblings_other_cluster_ends_an_unused_connection() {
     }
 }
 
+/// Guarantee: K2
 #[test]
-fn unrelated_cluster_needs_every_endpoint() {
+fn unrelated_cluster_is_an_error_only_while_it_has_every_endpoint() {
     let (hosts, mut client) = two_nodes(Node(OURS));
     hosts[0].run(Node(FOREIGN));
-    for second in [Nothing, Node(FOREIGN + 1)] {
+    for second in [Nothing, Frozen] {
         hosts[1].run(second);
         assert_stays(&mut client);
     }
     hosts[1].run(Node(FOREIGN));
-    assert_eq!(cluster_of(&mut client), Ok(FOREIGN));
+    assert_refuses(&mut client);
+    assert_refuses(&mut client);
+    hosts[1].run(Node(OURS));
+    assert_eq!(cluster_of(&mut client), Ok(OURS));
 }
 
 #[test]
@@ -179,7 +188,7 @@ fn address_that_a_sibling_has_learned_keeps_the_cluster() {
     given.run(Node(FOREIGN));
     assert_eq!(cluster_of(&mut client), Ok(OURS));
     learned.run(Nothing);
-    assert_eq!(cluster_of(&mut client), Ok(FOREIGN));
+    assert_refuses(&mut client);
 }
 
 #[test]
@@ -204,16 +213,4 @@ fn blank_node_answers_only_about_itself_until_it_has_joined() {
 
     host.run(Node(OURS));
     assert_eq!(cluster_of(&mut client), Ok(OURS));
-}
-
-#[test]
-fn bare_sequence_number_is_refused_once_in_an_unrelated_cluster() {
-    let host = Host::new(Node(OURS));
-    let mut client = client(&host.endpoint);
-    let seq = client.get(b"k").unwrap().unwrap().seq;
-    host.run(Node(FOREIGN));
-
-    client.ping().unwrap();
-    assert_eq!(client.get_at(b"k", seq).unwrap_err().code(), Some(ErrorCode::WrongCluster));
-    assert!(client.get_at(b"k", seq).is_ok());
 }

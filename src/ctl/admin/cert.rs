@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool reads and writes the user's files")]
 
 use super::init::DEFAULT_ADMIN;
-use crate::cli::additions::CertArgs;
+use crate::cli::args::Cert;
 use crate::text::output::{Failure, Output};
 use beachdb_env::os::special_files::write_file;
 use beachdb_env::os::wall_clock;
@@ -12,16 +12,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const CA: &str = "ca";
+const MAX_PEM_BYTES: usize = 1 << 20;
 
 fn paths(dir: &Path, name: &str) -> [PathBuf; 2] {
     ["pem", "key"].map(|extension| dir.join(format!("{name}.{extension}")))
 }
 
-pub(crate) fn run(out: Output, args: &CertArgs) -> Result<(), Failure> {
+pub(crate) fn run(out: Output, args: &Cert) -> Result<(), Failure> {
     let now = wall_clock();
     let [ca_cert, ca_key] = paths(&args.dir, CA);
     let is_new = !ca_cert.exists() && !ca_key.exists();
-    let read = |path: &Path| fs::read_to_string(path).map_err(|e| Failure::cannot("read", path, e));
+    let read = |path: &Path| crate::text::bytes::read_text(path, MAX_PEM_BYTES);
     let ca = if is_new {
         Authority::create(now).map_err(Failure::Failed)?
     } else {

@@ -5,7 +5,6 @@ use super::upkeep::{PAUSE, PROGRESS_INTERVAL, status_since, this_node};
 use crate::cli::args::Compact;
 use crate::cluster::regions;
 use crate::cluster::session::Session;
-use crate::text::bytes::parse;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_client::{AdminRequest, Client};
@@ -81,7 +80,19 @@ fn reclaim(session: &Session, endpoint: &str, request: &AdminRequest<'_>) -> Res
 }
 
 fn range_of(args: &Compact) -> Result<[Vec<u8>; 2], Failure> {
-    let key = |name, text: &Option<String>| parse(name, text.as_deref().unwrap_or(""), args.hex);
+    if let (Some(start), None) = (&args.start, &args.end)
+        && start.parse::<u64>().is_ok()
+        && !args.hex
+        && !args.backslashes.raw
+    {
+        return Err(Failure::Usage(format!(
+            "compact takes a range of keys, and keeps the history. To drop the versions before \
+             revision {start}, run beachctl history trim {start}. If {start} is a key, use --raw"
+        )));
+    }
+    let key = |name, text: &Option<String>| {
+        args.backslashes.bound(name, text.as_deref().unwrap_or(""), args.hex)
+    };
     let [start, end] = [key("START", &args.start)?, key("END", &args.end)?];
     if !end.is_empty() && end <= start {
         return Err(Failure::Usage("END must be greater than START: this range is empty".into()));

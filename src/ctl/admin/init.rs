@@ -5,7 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool times itself")]
 
 use super::users::{check_login_name, new_token};
-use crate::cli::additions::InitArgs;
+use crate::cli::args::Init;
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, Output};
 use beachdb_base::ClusterUid;
@@ -31,7 +31,7 @@ struct Nodes {
     wait: Duration,
 }
 
-pub(crate) fn run(session: &Session, args: &InitArgs) -> Result<(), Failure> {
+pub(crate) fn run(session: &Session, args: &Init) -> Result<(), Failure> {
     let nodes = Nodes::new(session, args)?;
     let replies = nodes.wait_until(|reply| !reply.is_listening && reply.state != "replaying");
     let replies =
@@ -73,6 +73,7 @@ fn first_admin(out: Output, name: &str, replies: &[SurveyReply]) -> Result<Vec<u
     AccessChange::decode(&change).map_err(|error| Failure::Usage(format!("--admin: {error}")))?;
 
     if has_token {
+        crate::text::output::make_stdout_private()?;
         eprintln!("beachctl: the token of {name}, shown only once:");
         let printed = out.line(token.reveal(), &json!({"user": name, "token": token.reveal()}));
         printed.map_err(|e| Failure::Failed(format!("stdout: {e}; nothing was changed")))?;
@@ -83,7 +84,7 @@ fn first_admin(out: Output, name: &str, replies: &[SurveyReply]) -> Result<Vec<u
 }
 
 impl Nodes {
-    fn new(session: &Session, args: &InitArgs) -> Result<Self, Failure> {
+    fn new(session: &Session, args: &Init) -> Result<Self, Failure> {
         let members: BTreeMap<_, _> =
             args.members.iter().map(|member| (member.node, member.address.clone())).collect();
         if members.len() < args.members.len() {

@@ -1,10 +1,9 @@
 //! member and transfer-leader: the members of the cluster, and its leader.
 
-pub use crate::cli::options::{NodeAt, parse_address, parse_node_at};
-
 use super::membership::{self, ask, change, members};
 use super::region;
 use crate::cli::args::{Member, MemberAdd, Replace, TransferLeader};
+use crate::cli::options::NodeAt;
 use crate::cluster::regions;
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, table};
@@ -25,6 +24,7 @@ pub fn run(session: &mut Session, command: &Member) -> Result<(), Failure> {
     }
     match command {
         Member::List => list(session),
+        Member::Update { member } => update(session, member),
         Member::Add(add) => self::add(session, add),
         Member::Promote(promote) => {
             let node = NodeId(promote.node);

@@ -18,7 +18,7 @@ use crate::cli::args::Replace;
 use crate::cli::options::Wait;
 use crate::cluster::queries;
 use crate::cluster::session::Session;
-use crate::compat::messages;
+use crate::error_texts;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::query::Query;
@@ -318,7 +318,7 @@ fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Res
 /// to the member's number only after all other checks have passed. The oldest ones object at once.
 fn check_by_adding(client: &mut Client, node: NodeId, peer_address: &str) -> Result<(), Failure> {
     match client.admin(&AdminRequest::Add { node, peer_address }) {
-        Err(error) if messages::is_already_member(&error, node) => Ok(()),
+        Err(error) if error_texts::is_already_member(&error, node) => Ok(()),
         Err(error) => Err(Failure::Noted(error, "no member was removed")),
         Ok(_) => Err(Failure::Failed(format!(
             "another client removed node {node} at the same time. It has been added as a learner: try again"

@@ -1,8 +1,6 @@
 //! checkpoint and verify: what the node that is asked does with its own files.
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
-pub use super::compaction::compact;
-
 use crate::cli::args::{Checkpoint, Verify};
 use crate::cluster::regions;
 use crate::cluster::session::Session;

@@ -4,11 +4,12 @@
 //! printed once and stored nowhere.
 
 use crate::cli::args::{Auth, User, UserAdd, UserGrant};
+use crate::cli::backslashes::Backslashes;
 use crate::cluster::logins::{Differences, Logins, REPAIR, change_users, document};
 use crate::cluster::regions::{discover, is_for_all};
 use crate::cluster::session::Session;
-use crate::text::output::{Failure, table};
-use crate::text::{bytes, printable, readable};
+use crate::text::output::{Failure, make_stdout_private, table};
+use crate::text::{printable, readable};
 use beachdb_base::LogIndex;
 use beachdb_base::access::{self, AccessChange, Rights, Token, Verifier};
 use beachdb_base::backup::BackupRead;
@@ -25,17 +26,8 @@ use std::io::Write;
 
 /// `user …`.
 pub fn run(session: &mut Session, command: &User) -> Result<(), Failure> {
-    run_with(session, command, false)
-}
-
-/// Like [`run`]. `may_back_up` is the flag `--backup` of `user add`.
-pub(crate) fn run_with(
-    session: &mut Session,
-    command: &User,
-    may_back_up: bool,
-) -> Result<(), Failure> {
     match command {
-        User::Add(add) => self::add(session, add, may_back_up),
+        User::Add(add) => self::add(session, add),
         User::List => list(session),
         User::Delete(user) => {
             let index = change(session, &AccessChange::Delete(user.name.clone()))?;
@@ -43,7 +35,8 @@ pub(crate) fn run_with(
         }
         User::Grant(grant) => {
             let rights = rights(grant);
-            let index = self::grant(session, &grant.name, &grant.prefix, rights)?;
+            let prefix = granted("PREFIX", &grant.prefix, grant.backslashes, grant.all_keys)?;
+            let index = self::grant(session, &grant.name, prefix, rights)?;
             done(
                 session,
                 &grant.name,
@@ -52,7 +45,9 @@ pub(crate) fn run_with(
             )
         }
         User::Revoke(revoke) => {
-            let index = self::grant(session, &revoke.name, &revoke.prefix, Rights::default())?;
+            let prefix = revoke.backslashes.key("PREFIX", &revoke.prefix, false)?;
+            check_granted(session, &revoke.name, &prefix)?;
+            let index = self::grant(session, &revoke.name, prefix, Rights::default())?;
             let left = left(session, &revoke.name);
             let what = format!("no longer has a grant on this prefix{left}");
             done(session, &revoke.name, index, &what)
@@ -106,17 +101,18 @@ const fn rights(grant: &UserGrant) -> Rights {
     Rights { read: grant.read || both, write: grant.write || both }
 }
 
-fn add(session: &mut Session, add: &UserAdd, may_back_up: bool) -> Result<(), Failure> {
+fn add(session: &mut Session, add: &UserAdd) -> Result<(), Failure> {
     check_login_name(&add.name)?;
     add.certificate.as_deref().map_or(Ok(()), check_login_name)?;
     let mut grants: BTreeMap<Vec<u8>, Rights> = BTreeMap::new();
+    let read = |flag, prefix| granted(flag, prefix, add.backslashes, add.all_keys);
     for prefix in &add.read {
-        grants.entry(bytes::parse("--read", prefix, false)?).or_default().read = true;
+        grants.entry(read("--read", prefix)?).or_default().read = true;
     }
     for prefix in &add.write {
-        grants.entry(bytes::parse("--write", prefix, false)?).or_default().write = true;
+        grants.entry(read("--write", prefix)?).or_default().write = true;
     }
-    if may_back_up {
+    if add.backup {
         for prefix in [Vec::new(), BackupRead::Begin.key()] {
             grants.entry(prefix).or_default().read = true;
         }
@@ -137,6 +133,7 @@ fn add(session: &mut Session, add: &UserAdd, may_back_up: bool) -> Result<(), Fa
 /// Makes a change that gives a user this token. Only the token is printed to stdout, so that it can
 /// be redirected to a file.
 fn give(session: &mut Session, change: &AccessChange, token: &Token) -> Result<(), Failure> {
+    make_stdout_private()?;
     let name = change.user();
     let outcome = self::change(session, change);
     let (index, what) = match &outcome {
@@ -166,15 +163,57 @@ fn give(session: &mut Session, change: &AccessChange, token: &Token) -> Result<(
 fn grant(
     session: &mut Session,
     user: &str,
-    prefix: &str,
+    prefix: Vec<u8>,
     rights: Rights,
 ) -> Result<LogIndex, Failure> {
-    let prefix = bytes::parse("PREFIX", prefix, false)?;
     change(session, &AccessChange::Grant { user: user.to_owned(), prefix, rights })
 }
 
-/// What a user may do after a grant was taken back, by the node that did it: a prefix is easily
-/// mistyped, and another one may cover it.
+/// The prefix of a new grant. An unset variable of a script must not grant access to all keys.
+fn granted(
+    what: &str,
+    prefix: &str,
+    backslashes: Backslashes,
+    allows_all: bool,
+) -> Result<Vec<u8>, Failure> {
+    if prefix.is_empty() && !allows_all {
+        let why =
+            "is empty, which would grant access to all keys. If you mean that, add --all-keys";
+        return Err(Failure::Usage(format!("{what} {why}")));
+    }
+    backslashes.bound(what, prefix, false)
+}
+
+/// Refuses to revoke a grant that does not exist. The prefix is probably mistyped, and the user
+/// would keep the access.
+fn check_granted(session: &mut Session, name: &str, prefix: &[u8]) -> Result<(), Failure> {
+    // After this read, the node has applied all acknowledged changes of users.
+    session.client()?.txn().commit()?;
+    let document = document(session)?;
+    let shown = printable::escaped_text(name.into());
+    // The cluster itself refuses an unknown user.
+    let Some(user) = document.users.iter().find(|user| user.name == shown) else { return Ok(()) };
+    let is_it = |grant: &documents::Grant| {
+        text::unescape(grant.prefix.as_bytes()).is_ok_and(|it| it == prefix)
+    };
+    if user.grants.iter().any(is_it) {
+        return Ok(());
+    }
+
+    // An earlier revocation may have reached only some regions.
+    if is_for_all(session)? {
+        let map = discover(session)?;
+        let differences = Differences::among(session, &map);
+        if differences.users.contains(&shown) || !differences.unknown.is_empty() {
+            return Ok(());
+        }
+    }
+    let (prefix, left) = (readable::quote(prefix), left(session, name));
+    Err(Failure::Failed(format!("nothing was revoked: {shown} has no grant on {prefix}{left}")))
+}
+
+/// What a user may still do, according to the connected node. Another grant may cover a revoked
+/// prefix.
 fn left(session: &mut Session, name: &str) -> String {
     let Ok(document) = document(session) else { return String::new() };
     let name = printable::escaped_text(name.into());

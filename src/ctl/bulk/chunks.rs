@@ -15,8 +15,6 @@ pub trait Source {
     fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String>;
     /// Where that row ends: its last line, and the bytes of the file up to there.
     fn row_end(&self) -> (u64, u64);
-    /// The remarks about the rows that were added to batches. Later calls only append to them.
-    fn remarks(&self) -> Vec<String>;
 }
 
 /// The rows of a batch that is not acknowledged yet.
@@ -44,11 +42,6 @@ pub(super) struct Chunks<'a> {
 impl<'a> Chunks<'a> {
     pub(super) fn new(source: &'a mut dyn Source, args: &'a Sending) -> Self {
         Self { source, args, pending: None, failed: None }
-    }
-
-    /// See [`Source::remarks`].
-    pub(super) fn remarks(&self) -> Vec<String> {
-        self.source.remarks()
     }
 
     /// The next chunk; `None` at the end. An error names the line; the rows before it are in

@@ -7,10 +7,8 @@ use crate::cli::args::Export;
 use crate::cluster::queries;
 use crate::cluster::session::Session;
 use crate::keys::outcome::print_staleness;
-use crate::text::bytes::typed;
 use crate::text::document::Line;
 use crate::text::output::Failure;
-use crate::text::wildcard;
 use beachdb_base::LeaseId;
 use beachdb_base::batch::prefix_end;
 use beachdb_client::ScanOptions;
@@ -19,16 +17,9 @@ use std::io::{self, BufWriter, Write};
 
 /// `export`.
 pub fn run(session: &mut Session, args: &Export) -> Result<(), Failure> {
-    run_with(session, args, false)
-}
-
-pub(crate) fn run_with(
-    session: &mut Session,
-    args: &Export,
-    skips_leased: bool,
-) -> Result<(), Failure> {
+    let skips_leased = args.skip_leased;
     let prefix = args.prefix.as_ref().or(args.prefix_option.as_ref()).map_or("", |p| p);
-    let prefix = typed("PREFIX", prefix, false, args.raw)?;
+    let prefix = args.backslashes.bound("PREFIX", prefix, false)?;
     let snapshot = queries::snapshot(session, args.snapshot, &prefix, args.stale)?;
     let options = ScanOptions { snapshot, stale: args.stale, ..ScanOptions::prefix(&prefix) };
     // The lookup needs a leader, which a stale export must not wait for.
@@ -56,14 +47,8 @@ pub(crate) fn run_with(
                 }
                 document["lease"] = lease.0.into();
             }
-            Some(Err(error)) if skips_leased => return Err(failure(error)),
-            Some(Err(error)) => {
-                eprintln!(
-                    "beachctl: warning: leases are not marked from line {} on: {error}",
-                    count + 1
-                );
-                leases = None;
-            }
+            // An import would make the unmarked keys permanent.
+            Some(Err(error)) => return Err(failure(error)),
         }
         writeln!(out, "{}", Line(&document))?;
         count += 1;
@@ -79,8 +64,5 @@ pub(crate) fn run_with(
         print_staleness(session, staleness)?;
     }
     eprintln!("beachctl: exported {count} keys {source}");
-    if count == 0 {
-        wildcard::hint_for_prefix(&prefix);
-    }
     Ok(())
 }

@@ -3,65 +3,85 @@
 use super::chunks::Source;
 use super::export::leases::LeasedKeys;
 use super::export::line::{self, MAX_LINE_BYTES};
-use super::load::{self, Mode};
+use super::input::Input;
+use super::load::{self, Mode, refused};
+use super::progress::Progress;
 use crate::cli::args::Import;
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
+use crate::text::readable::quote;
 use crate::text::text_lines::TextLines;
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX, WriteBatch};
 
 /// `import`.
 pub fn run(session: &mut Session, args: &Import) -> Result<(), Failure> {
-    run_with(session, args, false)
-}
-
-pub(crate) fn run_with(
-    session: &mut Session,
-    args: &Import,
-    skips_leased: bool,
-) -> Result<(), Failure> {
     let mode = if args.if_absent { Mode::ImportAbsent } else { Mode::Import };
     load::check_usage(session, &args.sending, mode)?;
-    let lines = TextLines::open(&args.file, MAX_LINE_BYTES)?;
-    let mut entries =
-        Entries { lines, line: Vec::new(), skips_leased, leased: LeasedKeys::default() };
-    let sent = load::send(session, &mut entries, load::length_of(&args.file), &args.sending, mode);
-    entries.leased.report(skips_leased);
-    sent
+    let input = Input::open(&args.file, args.encoded.decoding(false)).map_err(refused)?;
+    Entries::new(&input, args)?.check(input.bytes).map_err(refused)?;
+    load::send(session, &mut Entries::new(&input, args)?, input.bytes, &args.sending, mode)
 }
 
 /// The lines of a file as puts.
-struct Entries {
+struct Entries<'a> {
     lines: TextLines,
-    /// The last line that was read.
+    args: &'a Import,
     line: Vec<u8>,
-    skips_leased: bool,
-    leased: LeasedKeys,
+    /// The key and the value of the last line.
+    entry: [Vec<u8>; 2],
+    skipped: LeasedKeys,
 }
 
-impl Entries {
-    fn put(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
-        let ([key, value], had_lease) =
-            line::decode(&self.line).map_err(|why| why + self.lines.lone_returns(&self.line))?;
+impl<'a> Entries<'a> {
+    fn new(input: &Input, args: &'a Import) -> Result<Self, Failure> {
+        let lines = input.lines(MAX_LINE_BYTES).map_err(refused)?;
+        let (line, entry, skipped) = Default::default();
+        Ok(Self { lines, args, line, entry, skipped })
+    }
+
+    fn check(mut self, bytes: u64) -> Result<(), String> {
+        let mut progress = Progress::new("checked", Some(bytes)).of_command("import");
+        let mut batch = WriteBatch::new();
+        while self.next_row()?.is_some() {
+            batch.clear();
+            self.add_to(&mut batch)?;
+            progress.follow(&self.lines);
+        }
+        drop(progress);
+        self.skipped.report(true);
+        Ok(())
+    }
+
+    /// Reads the last line into `entry`, and returns whether it is imported.
+    fn decode(&mut self) -> Result<bool, String> {
+        let had_lease;
+        (self.entry, had_lease) = line::decode(&self.line)?;
+        let key = &self.entry[0];
         // The client would refuse the whole batch, without the number of the line.
         if key.starts_with(RESERVED_KEY_PREFIX) {
             return Err(BatchError::ReservedKey.to_string());
         }
-        if had_lease {
-            self.leased.add(&key);
+        if !had_lease || self.args.drop_leases {
+            return Ok(true);
         }
-        batch.put(&key, &value).map_err(|error| error.to_string())
+        if self.args.skip_leased {
+            self.skipped.add(key);
+            return Ok(false);
+        }
+        Err(format!(
+            "the key {} had a lease, but would never expire, so a lock would stay held. Use \
+             --skip-leased to leave out such keys, or --drop-leases to make them permanent",
+            quote(key)
+        ))
     }
 }
 
-impl Source for Entries {
+impl Source for Entries<'_> {
     fn next_row(&mut self) -> Result<Option<u64>, String> {
         while self.lines.next(&mut self.line)? {
-            if self.skips_leased
-                && let Ok(([key, _], true)) = line::decode(&self.line)
-            {
-                self.leased.add(&key);
-            } else if !self.line.trim_ascii().is_empty() {
+            let is_wanted = self.lines.number() >= self.args.sending.resume_from
+                && !self.line.trim_ascii().is_empty();
+            if is_wanted && self.decode().map_err(|why| self.lines.at(&why))? {
                 return Ok(Some(self.lines.number()));
             }
         }
@@ -69,15 +89,11 @@ impl Source for Entries {
     }
 
     fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
-        self.put(batch).map_err(|why| self.lines.at(&why))
+        let [key, value] = &self.entry;
+        batch.put(key, value).map_err(|error| self.lines.at(&error.to_string()))
     }
 
     fn row_end(&self) -> (u64, u64) {
         (self.lines.number(), self.lines.position())
-    }
-
-    /// A line has only one meaning, so there is nothing to warn of.
-    fn remarks(&self) -> Vec<String> {
-        Vec::new()
     }
 }

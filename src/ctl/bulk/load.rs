@@ -10,21 +10,20 @@
 //! - With `--exactly-once` the client's session sends a batch again even if its reply was lost, and
 //!   it is applied once. One batch is in flight at a time: a retry then overtakes nothing, and the
 //!   order is kept.
-//! - Memory is bounded: each batch has a bounded size, and so has the set of remembered keys.
-//! - A remark is printed before its row is sent. A regular file is read twice, so that
-//!   all remarks precede the first write.
+//! - Memory is bounded: each batch has a bounded size.
+//! - The whole input is checked before the first write.
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files and times itself")]
 
+use super::absent;
 use super::chunks::{Chunk, Chunks, Sent, Source};
-use super::pairs::{MAX_ROW_BYTES, Pairs};
+use super::input::Input;
+use super::pairs::Pairs;
 use super::progress::Progress;
-use super::{absent, remarks};
 use crate::cli::args::Load;
 use crate::cli::options::Sending;
 use crate::cluster::session::Session;
 use crate::text::exit::Exit;
 use crate::text::output::{Failure, error_document};
-use crate::text::text_lines::TextLines;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_client::{Client, ClientError, Effect, ErrorCode, Pipeline, Regions, Ticket, Written};
@@ -32,7 +31,6 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Batches in flight, unless `--pipeline` says otherwise.
@@ -77,20 +75,14 @@ impl std::fmt::Display for Stop {
 /// `load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     check_usage(session, &args.sending, Mode::Load)?;
-    let open = || TextLines::open(&args.file, MAX_ROW_BYTES).map(|lines| Pairs::new(lines, args));
-    let bytes = length_of(&args.file);
-    let mut pairs = open()?;
-    if bytes.is_some() {
-        remarks::print(&pairs.check(Progress::new("checked", bytes)));
-        pairs = open()?.without_remarks();
-    }
-    send(session, &mut pairs, bytes, &args.sending, Mode::Load)
+    let input = Input::open(&args.file, args.encoded.decoding(args.raw)).map_err(refused)?;
+    let mut pairs = Pairs::checked(&input, args).map_err(refused)?;
+    send(session, &mut pairs, input.bytes, &args.sending, Mode::Load)
 }
 
-/// The length of a regular file; `None` for stdin or a pipe.
-pub fn length_of(file: &Path) -> Option<u64> {
-    let about = std::fs::metadata(file).ok().filter(|_| file.as_os_str() != "-");
-    about.filter(|about| about.is_file()).map(|about| about.len())
+/// The check of the input has failed.
+pub fn refused(why: String) -> Failure {
+    Failure::Input(format!("{why}; nothing was written"))
 }
 
 /// Refuses options that [`send`] cannot combine.
@@ -102,12 +94,11 @@ pub fn check_usage(session: &Session, args: &Sending, mode: Mode) -> Result<(), 
     Ok(())
 }
 
-/// Writes the rows of a file, and reports the outcome. `file_bytes` is its length, if that is
-/// known.
+/// Writes the rows of a file, and reports the outcome. `file_bytes` is its length.
 pub fn send(
     session: &mut Session,
     source: &mut dyn Source,
-    file_bytes: Option<u64>,
+    file_bytes: u64,
     args: &Sending,
     mode: Mode,
 ) -> Result<(), Failure> {
@@ -124,9 +115,8 @@ pub fn send(
     let mut loader = Loader {
         window: args.pipeline.unwrap_or(PIPELINE) as usize,
         ack_log: ack_log.transpose()?,
-        progress: Progress::new("acknowledged", file_bytes).of_command(mode.command()),
+        progress: Progress::new("acknowledged", Some(file_bytes)).of_command(mode.command()),
         mode,
-        printed_remarks: 0,
         input: Chunks::new(source, args),
         chunks: VecDeque::new(),
         input_error: None,
@@ -188,7 +178,6 @@ struct Loader<'a> {
     input: Chunks<'a>,
     ack_log: Option<File>,
     progress: Progress,
-    printed_remarks: usize,
     chunks: VecDeque<Chunk>,
     /// Why the line after `chunks` cannot be read.
     input_error: Option<Stop>,
@@ -197,23 +186,12 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    /// Reads the next chunk, and prints the remarks about its rows.
-    fn next_chunk(&mut self) -> Result<Option<Chunk>, String> {
-        let chunk = self.input.next_chunk();
-        let remarks = self.input.remarks();
-        if remarks.len() > self.printed_remarks {
-            self.progress.suspend(|| remarks::print(&remarks[self.printed_remarks..]));
-            self.printed_remarks = remarks.len();
-        }
-        chunk
-    }
-
     /// One batch after the other, each divided among the regions of its keys.
     fn run_serially(&mut self, regions: &mut Regions) -> Result<(), Stop> {
         self.chunks.iter_mut().for_each(|chunk| chunk.sent = Sent::No);
         loop {
             let chunk = match (self.chunks.pop_front(), &self.input_error) {
-                (None, None) => self.next_chunk().map_err(Stop::Input)?,
+                (None, None) => self.input.next_chunk().map_err(Stop::Input)?,
                 (chunk, _) => chunk,
             };
             let Some(chunk) = chunk else { return self.input_error.take().map_or(Ok(()), Err) };
@@ -252,7 +230,7 @@ impl Loader<'_> {
         loop {
             let reading = Instant::now();
             while more && self.chunks.len() < self.window {
-                match self.next_chunk() {
+                match self.input.next_chunk() {
                     Ok(Some(chunk)) => self.chunks.push_back(chunk),
                     Ok(None) => more = false,
                     // The lines before the bad one are still worth finishing.

@@ -4,6 +4,7 @@ mod absent;
 pub mod chunks;
 pub mod export;
 pub mod import;
+pub mod input;
 pub mod load;
 mod pairs;
 pub(crate) mod progress;

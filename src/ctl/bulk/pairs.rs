@@ -1,12 +1,13 @@
 //! [`Pairs`]: the rows of a tab-separated file of keys and values.
 //!
-//! Blank lines and the title row count as lines of the file, and are skipped. With `--quoted`, a
-//! row may have several lines.
+//! Blank lines and the header count as lines of the file, and are skipped. With `--quoted`, a row
+//! may have several lines. A row that has two plausible meanings is an error.
 
 use super::chunks::Source;
+use super::input::Input;
 use super::progress::Progress;
-use super::record::{Dialect, Field, Record};
-use super::remarks::{Remarks, excerpt};
+use super::record::{Dialect, Field, Quoting, Record};
+use super::remarks::excerpt;
 use super::repeats::RepeatedKeys;
 use crate::cli::args::Load;
 use crate::text::text_lines::TextLines;
@@ -16,93 +17,163 @@ use beachdb_proto::text;
 use std::borrow::Cow;
 
 /// Longest row: a key and a value with every byte escaped, and the tab.
-pub const MAX_ROW_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1;
+const MAX_ROW_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1;
 /// A key, a value, and the columns after it.
 const MAX_FIELDS: usize = 3;
+/// The header is among so many rows.
+const HEAD_ROWS: usize = 50;
 
 /// Reads a file row by row.
 pub struct Pairs<'a> {
     lines: TextLines,
     args: &'a Load,
     line: Vec<u8>,
-    /// The last row that was read.
+    /// The last row that was read, and its first line.
     row: Record,
     first_line: u64,
-    /// A line of that row ended with `\r\n` within quotes.
-    has_lost_return: bool,
-    /// The title row is still to come.
-    expects_header: bool,
-    /// An earlier row seemed to have quotes, which were kept.
-    has_kept_quotes: bool,
-    /// `None` if an earlier reading has reported them.
-    findings: Option<(Remarks, RepeatedKeys)>,
+    header: Option<HeadRow>,
+}
+
+/// One of the first rows of a file, in lowercase.
+#[derive(Clone)]
+struct HeadRow {
+    line: u64,
+    key: String,
+    value: String,
+}
+
+impl HeadRow {
+    fn has_usual_names(&self) -> bool {
+        let is_key = ["key", "keys", "id", "name", "setting"].contains(&&*self.key);
+        let is_value = ["value", "values", "val", "data"].contains(&&*self.value);
+        is_key && is_value
+    }
+
+    /// Whether it may name the columns of the rows `below`.
+    fn may_be_header(&self, below: &[Self]) -> bool {
+        let is_word = |text: &str| {
+            !text.is_empty() && text.chars().all(|c| c.is_alphabetic() || " _()".contains(c))
+        };
+        let is_number = |row: &Self| row.value.replace(',', ".").parse::<f64>().is_ok();
+        let heads_numbers = below.len() > 1 && below.iter().all(is_number) && !is_number(self);
+        let has_usual_name = self.key == "key" || self.key == "id" || self.value == "value";
+        self.has_usual_names()
+            || is_word(&self.key)
+                && is_word(&self.value)
+                && (heads_numbers || has_usual_name && !below.is_empty())
+    }
 }
 
 impl<'a> Pairs<'a> {
-    /// Reads from the first line, and collects remarks.
-    pub fn new(lines: TextLines, args: &'a Load) -> Self {
+    /// Checks the whole file, and returns a reader at its first line.
+    pub fn checked(input: &Input, args: &'a Load) -> Result<Self, String> {
+        let header = Self::new(input, args, None)?.find_header()?;
+        Self::new(input, args, header.clone())?
+            .check(Progress::new("checked", Some(input.bytes)))?;
+        Self::new(input, args, header)
+    }
+
+    fn new(input: &Input, args: &'a Load, header: Option<HeadRow>) -> Result<Self, String> {
         let dialect = Dialect {
             separator: '\t',
             has_quotes: args.quoted,
             skips_spaces: false,
             max_fields: MAX_FIELDS,
         };
-        Self {
-            lines,
-            args,
-            line: Vec::new(),
-            row: Record::new(dialect),
-            first_line: 0,
-            has_lost_return: false,
-            expects_header: args.skip_header,
-            has_kept_quotes: false,
-            findings: Some(Default::default()),
+        let lines = input.lines(MAX_ROW_BYTES)?.advising_raw();
+        Ok(Self { lines, args, line: Vec::new(), row: Record::new(dialect), first_line: 0, header })
+    }
+
+    fn find_header(mut self) -> Result<Option<HeadRow>, String> {
+        let mut rows = Vec::new();
+        while rows.len() < HEAD_ROWS && self.next_row()?.is_some() {
+            rows.push(self.head_row());
         }
+        // A title has no second column.
+        let titles = rows.iter().take_while(|row| row.value.is_empty()).count();
+        let first = rows[titles..].split_first();
+        let likely = first.filter(|(row, below)| row.may_be_header(below)).map(|(row, _)| row);
+        let named = rows.iter().find(|row| row.has_usual_names());
+
+        if !self.args.skip_header {
+            // The output of scan has no header.
+            let may_have_one = !self.args.no_header && !self.args.escapes;
+            let is_loaded = |row: &&HeadRow| row.line >= self.args.sending.resume_from;
+            let near_top = rows.iter().take(titles + 4).find(|row| row.has_usual_names());
+            return match likely.or(near_top).filter(is_loaded) {
+                Some(row) if may_have_one => Err(self.lines.at_line(
+                    row.line,
+                    "the row looks like a header; use --skip-header to skip it, or --no-header to load it",
+                )),
+                _ => Ok(None),
+            };
+        }
+
+        let Some(top) = rows.first() else { return Ok(None) };
+        let rival = match (likely, named) {
+            (Some(header), _) if header.has_usual_names() || named.is_none() => {
+                return Ok(Some(header.clone()));
+            }
+            (_, Some(rival)) => rival,
+            _ if titles > 0 && titles < rows.len() => &rows[titles],
+            _ => return Ok(Some(top.clone())),
+        };
+        Err(self.lines.at_line(
+            rival.line,
+            &format!(
+                "this row may be the header, and line {} a title above it; instead of \
+                 --skip-header, name the first line of data with --resume-from",
+                top.line
+            ),
+        ))
     }
 
-    /// Reads a file whose remarks [`Pairs::check`] has returned.
-    pub fn without_remarks(self) -> Self {
-        Self { findings: None, ..self }
+    fn head_row(&self) -> HeadRow {
+        let cell = |at: usize| {
+            let field = self.row.fields().get(at);
+            let bytes = field.map_or(&[][..], |field| &self.row.text()[field.start..field.end]);
+            // No name is longer.
+            let text = String::from_utf8_lossy(&bytes[..bytes.len().min(100)]);
+            text.trim().trim_matches('"').to_lowercase()
+        };
+        HeadRow { line: self.first_line, key: cell(0), value: cell(1) }
     }
 
-    /// Returns the remarks about all rows that a load would write. It stops at an invalid row, as
-    /// the load does.
-    pub fn check(mut self, mut progress: Progress) -> Vec<String> {
+    fn check(mut self, mut progress: Progress) -> Result<(), String> {
+        let mut keys = RepeatedKeys::unless(self.args.keep_last);
         let mut batch = WriteBatch::new();
-        while let Ok(Some(line)) = self.next_row() {
-            batch.clear();
-            if line >= self.args.sending.resume_from && self.add_to(&mut batch).is_err() {
-                break;
+        while let Some(line) = self.next_row()? {
+            if line >= self.args.sending.resume_from {
+                let at = |why: String| self.lines.at_line(line, &why);
+                let [key, value] = self.pair().map_err(at)?;
+                self.check_meaning().map_err(at)?;
+                batch.clear();
+                batch.put(&key, &value).map_err(|e| at(e.to_string()))?;
+                keys.as_mut().map_or(Ok(()), |keys| keys.add(line, &key, &value))?;
             }
             progress.follow(&self.lines);
         }
-        self.remark_lines(true)
-    }
-
-    fn remark_lines(&self, is_whole_file: bool) -> Vec<String> {
-        self.findings.iter().flat_map(|(remarks, _)| remarks.lines(is_whole_file)).collect()
+        drop(progress);
+        keys.map_or(Ok(()), |keys| keys.check(self.lines.name()))?;
+        super::remarks::print(self.lines.cut_remark().as_slice());
+        Ok(())
     }
 
     fn read_row(&mut self) -> Result<bool, String> {
         if !self.lines.next(&mut self.line)? {
             return Ok(false);
         }
-        self.first_line = self.lines.number();
-        // One value may have a carriage return. After it another key is one too many.
-        let lone_returns = self.lines.lone_returns(&self.line);
-        let mut pieces = self.line.splitn(2, |b| *b == b'\r');
-        if !lone_returns.is_empty() && pieces.nth(1).is_some_and(|rest| rest.contains(&b'\t')) {
-            return Err(self.lines.at(&format!("several keys in one line{lone_returns}")));
-        }
-        self.row.add_line(&self.line);
-        self.has_lost_return = false;
+        let first = self.lines.number();
+        self.first_line = first;
+        self.add_line()?;
         while self.row.is_open() {
-            let first = self.first_line;
-            self.has_lost_return |= self.lines.ends_with_return();
+            if self.lines.has_extra_return() {
+                self.row.keep_return();
+            }
             if !self.lines.next(&mut self.line)? {
                 return Err(self.lines.at(&format!("the quote of line {first} is not closed")));
             }
-            self.row.add_line(&self.line);
+            self.add_line()?;
             if self.row.text().len() > MAX_ROW_BYTES {
                 return Err(self.lines.at(&format!(
                     "longer than any key and value: is the quote of line {first} not closed?"
@@ -112,108 +183,99 @@ impl<'a> Pairs<'a> {
         Ok(true)
     }
 
-    fn put(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
+    fn add_line(&mut self) -> Result<(), String> {
+        // The first line has ended with a lone carriage return, which may also have been data.
+        if self.line.contains(&b'\n') && self.line != b"\n" {
+            let why = "the file has different kinds of line ends; if its carriage returns are data, use --raw";
+            return Err(self.lines.at(why));
+        }
+        self.row.add_line(self.line.strip_prefix(b"\n").unwrap_or(&self.line));
+        Ok(())
+    }
+
+    /// The key and the value of the last row, before their escapes are decoded.
+    fn written(&self) -> Result<[&[u8]; 2], String> {
         let row = self.row.text();
         let [key, value, ..] = self.row.fields() else {
-            let cause = match self.lines.lone_returns(row) {
-                "" if self.has_kept_quotes => "; --quoted reads quoted values of several lines",
-                "" if row.iter().any(|b| matches!(b, b';' | b',')) => {
-                    "; is it a CSV file? save it as tab-separated text"
-                }
-                lone_returns => lone_returns,
+            let cause = if row.iter().any(|byte| b";,|".contains(byte)) {
+                "; save a CSV file as tab-separated text, or use table load"
+            } else {
+                "; a title needs a header below it, and --skip-header"
             };
             return Err(format!("no tab: expected KEY<TAB>VALUE{cause}"));
         };
-        let written = [&row[..key.end], &row[value.start..]];
+        Ok([&row[..key.end], &row[value.start..]])
+    }
+
+    /// The key and the value of the last row.
+    fn pair(&self) -> Result<[Cow<'_, [u8]>; 2], String> {
         let stored = |bytes| match self.args.escapes {
             true => text::unescape(bytes).map(Cow::Owned).map_err(|e| e.to_string()),
             false => Ok(Cow::Borrowed(bytes)),
         };
-        let key = stored(written[0])?;
-        batch.put(&key, &stored(written[1])?).map_err(|e| e.to_string())?;
-        self.has_kept_quotes |= !self.args.quoted && written.into_iter().any(is_in_quotes);
-        if let Some((mut remarks, mut keys)) = self.findings.take() {
-            keys.add(self.first_line, &key, &mut remarks, || shown(&key));
-            self.note_fields(&mut remarks, written);
-            self.note_lines(&mut remarks);
-            self.findings = Some((remarks, keys));
+        let [key, value] = self.written()?;
+        Ok([stored(key)?, stored(value)?])
+    }
+
+    /// Refuses the last row if it may mean something else than what would be stored.
+    fn check_meaning(&self) -> Result<(), String> {
+        let Load { raw, escapes, quoted, .. } = *self.args;
+        let written = self.written()?;
+        for Field { start, end, quoting } in self.row.fields().iter().copied() {
+            let field = &self.row.text()[start..end];
+            let joins_rows = field.contains(&b'\n') && field.contains(&b'\t') && !raw;
+            if quoting == Quoting::Broken || joins_rows {
+                return Err(format!(
+                    "the quotes do not enclose one field: {}; if they are a part of the text, \
+                     use --raw instead of --quoted",
+                    shown(field)
+                ));
+            }
+        }
+        if raw {
+            return Ok(());
+        }
+
+        if self.row.fields().len() == MAX_FIELDS {
+            return Err("the row has more than two columns; to store its tabs in the value, use \
+                        --raw. To keep the columns apart, use table load"
+                .into());
+        }
+        if !escapes && let Some(field) = written.into_iter().find(|field| has_escapes(field)) {
+            return Err(format!(
+                "{} has escapes; if scan has written the file, use --escapes. To store the \
+                 backslashes, use --raw",
+                shown(field).replace(r"\\", r"\")
+            ));
+        }
+        if !escapes
+            && !quoted
+            && let Some(field) = written.into_iter().find(|it| is_in_quotes(it))
+        {
+            return Err(format!(
+                "{} is in quotes; use --quoted to remove them, or --raw to store them",
+                shown(field)
+            ));
         }
         Ok(())
     }
 
-    /// Notes what may be misread in the last row. `written` is its key and value.
-    fn note_fields(&self, remarks: &mut Remarks, written: [&[u8]; 2]) {
-        let line = self.first_line;
-        if self.row.fields().len() == MAX_FIELDS {
-            remarks.add("to keep the columns apart, use table load", 0, || {
-                let value = shown(written[1]);
-                format!(
-                    "line {line} has more than two columns; its value is {value}, with the tabs"
-                )
-            });
-        }
-        if !self.args.escapes
-            && let Some(field) = written.into_iter().find(|field| has_escapes(field))
-        {
-            remarks.add("if scan has written the file, use --escapes", 0, || {
-                let field = shown(field).replace(r"\\", r"\");
-                format!("line {line} has escapes, which are stored as they are written: {field}")
-            });
-        }
-        if !self.args.quoted
-            && let Some(field) = written.into_iter().find(|field| is_in_quotes(field))
-        {
-            remarks.add("use --quoted to remove them", 0, || {
-                let field = shown(field);
-                format!("line {line} has quotes around its key or value, which are stored: {field}")
-            });
-        }
-        for Field { start, quoted_end, end } in self.row.fields().iter().copied() {
-            let Some(quoted_end) = quoted_end else { continue };
-            let field = &self.row.text()[start..end];
-            let advice = "if the quotes are a part of the text, remove --quoted";
-            if field.contains(&b'\n') && field.contains(&b'\t') {
-                remarks.add(advice, 0, || {
-                    format!("a quote in line {line} joins several lines to {}", shown(field))
-                });
-            } else if self.row.text().get(quoted_end).is_some_and(|next| *next != b'\t') {
-                remarks.add(advice, 1, || {
-                    format!(
-                        "line {line} continues after a closing quote, and becomes {}",
-                        shown(field)
-                    )
-                });
-            }
-        }
-    }
-
-    /// Notes how the lines of the last row were saved.
-    fn note_lines(&self, remarks: &mut Remarks) {
-        let line = self.first_line;
-        if self.has_lost_return {
-            remarks.add("a line end within quotes is stored as LF", 0, || {
-                format!("line {line} has a carriage return in {}", shown(self.row.text()))
-            });
-        }
-        let is_in_row = |number: &u64| *number >= line;
-        if let Some(line) = self.lines.mixed_at().filter(is_in_row) {
-            remarks.push(format!(
-                "line {line} ends with a carriage return, unlike line 1; the carriage return is not stored"
-            ));
-        }
-        if let Some(remark) = self.lines.encoding_remark() {
-            remarks.add("", 0, || remark);
-        }
-        if let Some(remark) = self.lines.cut_remark() {
-            remarks.push(remark);
-        }
+    /// Whether the last row is the header, is above it, or repeats it, as in files that were
+    /// joined.
+    fn is_heading(&self) -> bool {
+        let Some(header) = &self.header else { return false };
+        let is_repeated = || {
+            let row = self.head_row();
+            (row.key, row.value) == (header.key.clone(), header.value.clone())
+        };
+        self.first_line <= header.line || header.has_usual_names() && is_repeated()
     }
 }
 
 impl Source for Pairs<'_> {
     fn next_row(&mut self) -> Result<Option<u64>, String> {
         while self.read_row()? {
-            if !is_blank(self.row.text()) && !std::mem::take(&mut self.expects_header) {
+            if !is_blank(self.row.text()) && !self.is_heading() {
                 return Ok(Some(self.first_line));
             }
         }
@@ -221,15 +283,12 @@ impl Source for Pairs<'_> {
     }
 
     fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
-        self.put(batch).map_err(|why| self.lines.at(&why))
+        let [key, value] = self.pair().map_err(|why| self.lines.at(&why))?;
+        batch.put(&key, &value).map_err(|e| self.lines.at(&e.to_string()))
     }
 
     fn row_end(&self) -> (u64, u64) {
         (self.lines.number(), self.lines.position())
-    }
-
-    fn remarks(&self) -> Vec<String> {
-        self.remark_lines(false)
     }
 }
 
@@ -259,142 +318,93 @@ fn has_escapes(field: &[u8]) -> bool {
 mod tests {
     use super::*;
     use crate::bulk::chunks::Chunks;
-    use crate::cli::options::Sending;
     use beachdb_base::batch::{BatchRef, Op};
+    use clap::Parser;
 
-    fn rows<'a>(text: &str, args: &'a Load) -> Pairs<'a> {
-        let input = Box::new(std::io::Cursor::new(text.as_bytes().to_vec()));
-        Pairs::new(TextLines::new(input, "test".into(), 1000), args)
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        load: Load,
     }
 
-    fn args(batch_lines: u32, resume_from: u64) -> Load {
-        Load {
-            file: "-".into(),
-            tsv: true,
-            escapes: false,
-            quoted: false,
-            skip_header: false,
-            sending: Sending { batch_lines, pipeline: Some(1), resume_from, ack_log: None },
-        }
-    }
-
-    fn ranges(text: &str, args: &Load) -> (Vec<(u64, u64)>, Option<String>) {
-        let mut out = Vec::new();
-        let mut input = rows(text, args);
-        let mut chunks = Chunks::new(&mut input, &args.sending);
-        loop {
-            match chunks.next_chunk() {
-                Ok(Some(c)) => out.push((c.first_line, c.last_line)),
-                Ok(None) => return (out, None),
-                Err(why) => return (out, Some(why)),
+    /// Each chunk as `FIRST-LAST KEY=VALUE …`.
+    fn load(file: impl AsRef<[u8]>, options: &str) -> Result<String, String> {
+        let words = ["load", "-", "--tsv"].into_iter().chain(options.split_whitespace());
+        let args = Line::parse_from(words).load;
+        let input =
+            Input::copy_of(&mut file.as_ref(), "f".into(), args.encoded.decoding(args.raw))?;
+        let mut pairs = Pairs::checked(&input, &args)?;
+        let (mut chunks, mut out) = (Chunks::new(&mut pairs, &args.sending), Vec::new());
+        while let Some(chunk) = chunks.next_chunk().unwrap() {
+            out.push(format!("{}-{}", chunk.first_line, chunk.last_line));
+            for op in BatchRef::parse(chunk.batch.as_bytes()).unwrap().ops() {
+                let Op::Put { key, value } = op else { panic!("{op:?}") };
+                out.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
             }
         }
+        Ok(out.join(" "))
     }
 
     #[test]
     fn rows_are_cut_into_chunks() {
-        let text = "a\t1\nb\t2\nc\t\nd\t4\ne\t5 \t6";
-        assert_eq!(ranges(text, &args(2, 1)), (vec![(1, 2), (3, 4), (5, 5)], None));
-        assert_eq!(ranges(text, &args(2, 4)), (vec![(4, 5)], None));
-        assert_eq!(ranges(text, &args(2, 6)), (vec![], None));
-        assert_eq!(ranges("", &args(2, 1)), (vec![], None));
+        let file = "a\t1\n\t\n  \nb\t2\nc\t\n\nd\t4";
+        assert_eq!(load(file, "--batch-lines 2").unwrap(), "1-4 a=1 b=2 5-7 c= d=4");
+        assert_eq!(load(file, "--resume-from 5").unwrap(), "5-7 c= d=4");
+        assert_eq!(load(file, "--resume-from 8").unwrap(), "");
+        assert_eq!(load("", "--skip-header").unwrap(), "");
     }
 
     #[test]
-    fn blank_lines_and_the_title_row_are_in_no_chunk() {
-        let text = "\nKEY\tVALUE\r\n\r\na\t1\r\n\t\r\n  \nb\t2\n\n";
-        assert_eq!(ranges(text, &args(1, 1)), (vec![(2, 2), (4, 4), (7, 7)], None));
-        let titled = |resume_from| Load { skip_header: true, ..args(2, resume_from) };
-        assert_eq!(ranges(text, &titled(1)), (vec![(4, 7)], None));
-        assert_eq!(ranges(text, &titled(5)), (vec![(7, 7)], None), "the title row is before it");
+    fn header_and_title_are_skipped_however_the_file_was_saved() {
+        for head in
+            ["key\tvalue\n", "\nKEY\tValue\n", "Prices\nkey\tvalue\n", "Prices\t\n\nsku\tprice\n"]
+        {
+            for end in ["\n", "\r\n", "\r"] {
+                let file = format!("{head}a\t1\nb\t2\n").replace('\n', end);
+                assert!(load(&file, "--skip-header").unwrap().ends_with(" a=1 b=2"), "{file:?}");
+                assert!(load(&file, "").unwrap_err().contains("--skip-header"), "{file:?}");
+            }
+        }
+        let joined = "key\tvalue\na\t1\nkey\tvalue\nb\t2\n";
+        assert_eq!(load(joined, "--skip-header").unwrap(), "2-4 a=1 b=2");
     }
 
     #[test]
-    fn rows_before_a_bad_one_are_kept() {
-        let (kept, why) = ranges("a\t1\nb\t2\nno tab\nd\t4\n", &args(10, 1));
-        assert_eq!(kept, [(1, 2)]);
-        assert_eq!(why.unwrap(), "test line 3: no tab: expected KEY<TAB>VALUE");
-        let (kept, why) = ranges("\tv\n", &args(10, 1));
-        assert_eq!(
-            (kept.len(), why.unwrap().as_str()),
-            (0, "test line 1: empty key: a key has 1 to 8192 bytes")
-        );
-        let (kept, why) = ranges(&format!("a\t1\n{}\n", "b".repeat(1001)), &args(10, 1));
-        assert_eq!(kept, [(1, 1)]);
-        assert!(why.unwrap().starts_with("test line 2: longer than "));
-    }
-
-    #[test]
-    fn files_of_other_forms_are_refused_with_the_cause() {
-        for (text, cause) in [
-            ("a\t1\rb\t2\rc\t3\r", "carriage returns alone"),
-            ("key;value\r\na;1\r\n", "CSV"),
-            ("a\t\"one\ntwo\"\n", "--quoted"),
+    fn ambiguous_row_is_refused_with_its_line_and_flag() {
+        for (file, given, line, flag, loaded) in [
+            (&b"key\tvalue\n"[..], "", 1, "--no-header", "key=value"),
+            (b"a\t1\nb\tK\xf6ln\n", "", 2, "--raw", r"b=K\xf6ln"),
+            (b"a\t1\nb\tK\xf6ln\n", "", 2, "--encoding latin1", r"b=K\xc3\xb6ln"),
+            (b"a\t1\nb\tK\\xc3\\xb6ln\n", "", 2, "--escapes", r"b=K\xc3\xb6ln"),
+            (b"a\t\\\\nas\n", "", 1, "--raw", r"a=\\\\nas"),
+            (b"a\t\"v, \"\"w\"\"\"\n", "", 1, "--quoted", r#"a=v, \"w\""#),
+            (b"a\t1\nb\t\"one\r\ntwo\"\n", "", 2, "--quoted", r"b=one\r\ntwo"),
+            (b"a\t1\t2\n", "", 1, "--raw", r"a=1\t2"),
+            (b"a\t1\r2\nb\t3\n", "", 2, "--raw", r"a=1\r2 b=3"),
+            (b"a\t1\nb\t2\na\t3\n", "", 3, "--keep-last", "a=1 b=2 a=3"),
+            (b"Report\t2026\nkey\tvalue\na\t1\n", "--skip-header", 2, "--resume-from 3", "3-3 a=1"),
+            (b"Report\nsku\tcolor\na\tred\n", "--skip-header", 2, "--resume-from 3", "3-3 a=red"),
         ] {
-            let why = ranges(text, &args(1, 1)).1.expect(text);
+            let why = load(file, given).unwrap_err();
+            let name = flag.split(' ').next().unwrap();
+            assert!(why.starts_with(&format!("f line {line}: ")) && why.contains(name), "{why}");
+            assert!(load(file, flag).unwrap().ends_with(loaded), "{why}");
+        }
+        assert_eq!(load("a\t1\na\t1\n", "").unwrap(), "1-2 a=1 a=1", "nothing is lost");
+    }
+
+    #[test]
+    fn invalid_row_is_refused_with_its_cause() {
+        for (file, options, cause) in [
+            ("a\t1\nno tab\n", "", "f line 2: no tab"),
+            ("\tv\n", "", "f line 1: empty key"),
+            ("key;value\r\na;1\r\n", "", "CSV"),
+            ("a\t1\nb\t\"2\n", "--quoted", "the quote of line 2 is not closed"),
+            ("a\t\"x\" y\n", "--quoted", "do not enclose"),
+            ("a\t\"x\nb\t12\"\n", "--quoted", "do not enclose"),
+        ] {
+            let why = load(file, options).unwrap_err();
             assert!(why.contains(cause), "{why}");
-        }
-        assert_eq!(ranges("a\t1\r2", &args(10, 1)), (vec![(1, 1)], None), "a value of two lines");
-        let windows = "a\t1\r2\t3\r\nb\t4\r\n";
-        assert_eq!(ranges(windows, &args(10, 1)), (vec![(1, 2)], None), "a return within a value");
-        let titled = Load { skip_header: true, ..args(10, 1) };
-        assert!(ranges("KEY\tVALUE\ra\t1\r", &titled).1.unwrap().contains("returns alone"));
-    }
-
-    #[test]
-    fn quotes_of_a_spreadsheet_are_removed_on_request() {
-        let text = "k\t\"Lima, \"\"Peru\"\"\"\r\n\"a\tb\"\t\"one\ntwo\"\t3\" wide\r\nc\t\"\"\r\n";
-        let quoted = Load { quoted: true, ..args(10, 1) };
-        let mut input = rows(text, &quoted);
-        let mut chunks = Chunks::new(&mut input, &quoted.sending);
-        let chunk = chunks.next_chunk().unwrap().unwrap();
-        assert_eq!((chunk.first_line, chunk.last_line), (1, 4));
-        let puts: Vec<_> = BatchRef::parse(chunk.batch.as_bytes()).unwrap().ops().collect();
-        let put = |key, value| Op::Put { key, value };
-        assert_eq!(
-            puts,
-            [
-                put(b"k", b"Lima, \"Peru\""),
-                put(b"a\tb", b"one\ntwo\t3\" wide"),
-                put(&b"c"[..], &b""[..])
-            ]
-        );
-        assert!(chunks.next_chunk().unwrap().is_none());
-        assert_eq!(ranges(text, &Load { quoted: true, ..args(10, 3) }).0, [(4, 4)]);
-
-        let (kept, why) = ranges("a\t1\nb\t\"2\n", &Load { quoted: true, ..args(1, 1) });
-        assert_eq!((kept, why.unwrap().contains("quote of line 2")), (vec![(1, 1)], true));
-    }
-
-    #[test]
-    fn doubtful_rows_are_reported_with_an_example() {
-        let check = |text: &str, args: &Load| rows(text, args).check(Progress::new("", None));
-        let plain = args(10, 1);
-        let quoted = Load { quoted: true, ..args(10, 1) };
-        let escapes = Load { escapes: true, ..args(10, 1) };
-        for (text, args, remark) in [
-            ("k\t\"v, w\"\n", &plain, r#"stored: "\"v, w\""; use --quoted"#),
-            ("k\tZ\\xc3\\xbcrich\n", &plain, r#"written: "Z\xc3\xbcrich"; if scan"#),
-            ("a\t1\nC:\\\\temp\tv\n", &plain, "line 2 has escapes"),
-            ("a\t1\t2\t3\nb\t4\t\n", &plain, r#"is "1\t2\t3", with the tabs (2 such cases)"#),
-            ("a\t1\nb\t2\na\t3\n", &plain, r#"line 3 has the same key as line 1, "a""#),
-            ("a\t1\n\\x61\t2\n", &escapes, "line 2 has the same key as line 1"),
-            ("a\t\"x\nb\t12\"\n", &quoted, r#"line 1 joins several lines to "x\nb\t12""#),
-            ("a\t\"Al\" Y\n", &quoted, r#"closing quote, and becomes "Al Y""#),
-            ("a\t\"x\r\ny\"\r\n", &quoted, "within quotes is stored as LF"),
-            ("a\t1\nb\t2\r\nc\t3\r\n", &plain, "line 2 ends with a carriage return"),
-            ("a\t1\nb\t2", &plain, "check that the file is complete"),
-        ] {
-            let remarks = check(text, args);
-            assert!(remarks.len() == 1 && remarks[0].contains(remark), "{text:?}: {remarks:?}");
-        }
-        for (text, args) in [
-            ("a\tC:\\temp\nb\t\\\\server\\data\nc\t{\"t\": \"x\\n\"}\n", &plain),
-            ("a\t\"x\ty\"\nb\t\"x\ny\"\n", &quoted),
-            ("a\t\\xc3\\xbc\n", &escapes),
-            ("a\t1\t2\na\t3\n", &args(10, 2)),
-        ] {
-            assert_eq!(check(text, args), [""; 0], "{text:?}");
         }
     }
 }

@@ -98,11 +98,6 @@ impl Progress {
         self.bar.set_message(self.verb);
         Counted { input, progress: self }
     }
-
-    /// Hides the bar while `print` writes to stderr.
-    pub fn suspend(&self, print: impl FnOnce()) {
-        self.bar.suspend(print);
-    }
 }
 
 impl Drop for Progress {

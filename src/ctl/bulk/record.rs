@@ -1,7 +1,13 @@
-//! [`Record`]: the fields of one row of separated text. It is the only reader of quotes in files.
+//! [`Record`]: the fields of one row of separated text, as the parser of the `csv` crate reads
+//! them.
 //!
-//! A field that begins with a quote continues to its closing quote, even across separators and
-//! lines. Two quotes within it stand for one. Any other quote is an ordinary character.
+//! The parser accepts any input. This module adds what the loaders need to refuse a damaged file:
+//! whether a quote is still open, and how each field was quoted.
+
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder, Terminator};
+
+/// The parser needs a separator of one byte. This one stands for a longer one, and is never UTF-8.
+const STAND_IN: u8 = 0xff;
 
 /// How a file separates and quotes its fields.
 #[derive(Clone, Copy)]
@@ -10,10 +16,21 @@ pub struct Dialect {
     pub separator: char,
     /// If this is `false`, every quote is an ordinary character, and every line is a record.
     pub has_quotes: bool,
-    /// Spaces may precede the opening quote of a field.
+    /// Spaces may surround the quotes of a field.
     pub skips_spaces: bool,
     /// The last of so many fields includes all later ones, and their separators.
     pub max_fields: usize,
+}
+
+/// How a field was written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Quoting {
+    /// It does not begin with a quote.
+    Plain,
+    /// Quotes enclose it.
+    Quoted,
+    /// It continues after its closing quote.
+    Broken,
 }
 
 /// Where a field is in the text of its record.
@@ -21,91 +38,149 @@ pub struct Dialect {
 pub struct Field {
     /// Its first byte.
     pub start: usize,
-    /// The end of the text that was within quotes, if the field began with a quote.
-    pub quoted_end: Option<usize>,
     /// The byte after its last one.
     pub end: usize,
+    /// How it was written.
+    pub quoting: Quoting,
 }
 
 /// One record, which is reused for the next one.
-#[derive(Clone)]
 pub struct Record {
     dialect: Dialect,
+    parser: Box<Reader>,
+    /// The last line, with its end.
+    line: Vec<u8>,
+    /// The parser's output for one field of that line.
+    output: Vec<u8>,
     /// The fields without their quotes, and the separators between them.
     text: Vec<u8>,
     fields: Vec<Field>,
-    /// The start of a field whose closing quote is still to come.
-    open: Option<usize>,
+    /// The field whose closing quote is still to come: its start, and its bytes in the file so far.
+    open: Option<(usize, usize)>,
+    /// A line feed has ended the record before the end of its line.
+    ends_early: bool,
 }
 
 impl Record {
     /// A record without fields.
-    pub const fn new(dialect: Dialect) -> Self {
-        Self { dialect, text: Vec::new(), fields: Vec::new(), open: None }
+    pub fn new(dialect: Dialect) -> Self {
+        let Dialect { separator, has_quotes, .. } = dialect;
+        let parser = ReaderBuilder::new()
+            .delimiter(if separator.is_ascii() { separator as u8 } else { STAND_IN })
+            .terminator(Terminator::Any(b'\n'))
+            .quoting(has_quotes)
+            .build();
+        let (line, output, text, fields) = Default::default();
+        let parser = Box::new(parser);
+        Self { dialect, parser, line, output, text, fields, open: None, ends_early: false }
     }
 
     /// Begins the next record with this line, or continues an open one.
-    pub fn add_line(&mut self, mut rest: &[u8]) {
-        let mut encoded = [0; 4];
-        let separator = self.dialect.separator.encode_utf8(&mut encoded).as_bytes();
-        if self.is_open() {
-            self.text.push(b'\n');
-        } else {
+    pub fn add_line(&mut self, line: &[u8]) {
+        if !self.is_open() {
             self.text.clear();
             self.fields.clear();
-        }
-        loop {
-            let mut field = Field { start: self.text.len(), quoted_end: None, end: 0 };
-            let quoted = match self.open.take() {
-                Some(start) => {
-                    field.start = start;
-                    Some(rest)
-                }
-                None => self.after_opening_quote(rest),
-            };
-            if let Some(quoted) = quoted {
-                let Some(after) = self.add_quoted(quoted) else {
-                    self.open = Some(field.start);
-                    return;
-                };
-                rest = after;
-                field.quoted_end = Some(self.text.len());
+            self.ends_early = false;
+            // The parser would skip the line.
+            if line.is_empty() {
+                return self.fields.push(Field { start: 0, end: 0, quoting: Quoting::Plain });
             }
-            let length = find(rest, separator);
-            field.end = self.text.len() + length.unwrap_or(rest.len());
-            match self.fields.get_mut(self.dialect.max_fields - 1) {
-                Some(last) => last.end = field.end,
-                None => self.fields.push(field),
-            }
-            let Some(length) = length else { return self.text.extend_from_slice(rest) };
-            let (taken, later) = rest.split_at(length + separator.len());
-            self.text.extend_from_slice(taken);
-            rest = later;
         }
+
+        let mut input = std::mem::take(&mut self.line);
+        self.copy_for_parser(line, &mut input);
+        self.output.resize(self.output.len().max(input.len() + 1), 0);
+        let mut rest = &input[..];
+        while let Some(after) = self.read_field(rest) {
+            rest = after;
+        }
+        self.line = input;
     }
 
-    fn after_opening_quote<'a>(&self, field: &'a [u8]) -> Option<&'a [u8]> {
-        let is_skipped = |byte: &&u8| self.dialect.skips_spaces && **byte == b' ';
-        let spaces = field.iter().take_while(is_skipped).count();
-        field[spaces..].strip_prefix(b"\"").filter(|_| self.dialect.has_quotes)
+    fn copy_for_parser(&self, line: &[u8], input: &mut Vec<u8>) {
+        input.clear();
+        if self.dialect.separator.is_ascii() {
+            input.extend_from_slice(line);
+        } else {
+            let line = String::from_utf8_lossy(line);
+            let parts = Vec::from_iter(line.split(self.dialect.separator).map(str::as_bytes));
+            input.extend(parts.join(&STAND_IN));
+        }
+        input.push(b'\n');
     }
 
-    /// Adds the text up to the closing quote, and returns the rest. `None`: the line ends first.
-    fn add_quoted<'a>(&mut self, mut rest: &'a [u8]) -> Option<&'a [u8]> {
-        while let Some(length) = find(rest, b"\"") {
-            self.text.extend_from_slice(&rest[..length]);
-            rest = &rest[length + 1..];
-            let Some(after_pair) = rest.strip_prefix(b"\"") else { return Some(rest) };
-            self.text.push(b'"');
-            rest = after_pair;
+    /// Reads one field, and returns the rest of the line if another field follows.
+    fn read_field<'a>(&mut self, mut input: &'a [u8]) -> Option<&'a [u8]> {
+        let Dialect { separator, has_quotes, skips_spaces, max_fields } = self.dialect;
+        let is_space = |byte: &&u8| skips_spaces && **byte == b' ';
+        let mut is_quoted = self.is_open();
+        if !is_quoted && has_quotes {
+            let unindented = &input[input.iter().take_while(is_space).count()..];
+            is_quoted = unindented.starts_with(b"\"");
+            input = if is_quoted { unindented } else { input };
         }
-        self.text.extend_from_slice(rest);
-        None
+
+        let (start, earlier_bytes) = self.open.take().unwrap_or((self.text.len(), 0));
+        let (result, read, written) = self.parser.read_field(input, &mut self.output);
+        let mut encoded = [0; 4];
+        let separator_bytes = separator.encode_utf8(&mut encoded).as_bytes();
+        let mut widened = 0;
+        if separator.is_ascii() {
+            self.text.extend_from_slice(&self.output[..written]);
+        } else {
+            let parts = Vec::from_iter(self.output[..written].split(|byte| *byte == STAND_IN));
+            widened = (parts.len() - 1) * (separator_bytes.len() - 1);
+            self.text.extend(parts.join(separator_bytes));
+        }
+        let ReadFieldResult::Field { record_end } = result else {
+            self.open = Some((start, earlier_bytes + read + widened));
+            return None;
+        };
+
+        let mut quoting = Quoting::Plain;
+        if is_quoted {
+            let written = &input[..read - 1];
+            let spaces = written.iter().rev().take_while(is_space).count();
+            let written = &written[..written.len() - spaces];
+            self.text.truncate(self.text.len() - spaces);
+
+            // Two quotes enclose an intact field, and each quote within it was doubled.
+            let field = &self.text[start..];
+            let intact = field.len() + 2 + field.iter().filter(|byte| **byte == b'"').count();
+            let is_intact =
+                written.ends_with(b"\"") && earlier_bytes + written.len() + widened == intact;
+            quoting = if is_intact { Quoting::Quoted } else { Quoting::Broken };
+        }
+
+        let end = self.text.len();
+        match self.fields.get_mut(max_fields - 1) {
+            Some(last) => last.end = end,
+            None => self.fields.push(Field { start, end, quoting }),
+        }
+        if record_end {
+            self.ends_early = read < input.len();
+            return None;
+        }
+        self.text.extend_from_slice(separator_bytes);
+        Some(&input[read..])
+    }
+
+    /// Records that the last line of an open field has ended with `\r\n`.
+    pub fn keep_return(&mut self) {
+        if let Some((_, bytes)) = &mut self.open {
+            self.text.insert(self.text.len() - 1, b'\r');
+            *bytes += 1;
+        }
     }
 
     /// Whether the last line has ended within quotes, so that the record needs another line.
     pub const fn is_open(&self) -> bool {
         self.open.is_some()
+    }
+
+    /// Whether the last line has more text after a line feed that is outside quotes.
+    pub const fn ends_early(&self) -> bool {
+        self.ends_early
     }
 
     /// The fields without their quotes, and the separators between them.
@@ -116,13 +191,5 @@ impl Record {
     /// The complete fields. A record that is not open has at least one.
     pub fn fields(&self) -> &[Field] {
         &self.fields
-    }
-}
-
-/// The position of the first `character`, which is given in UTF-8.
-fn find(text: &[u8], character: &[u8]) -> Option<usize> {
-    match character {
-        [only] => text.iter().position(|byte| byte == only),
-        _ => text.windows(character.len()).position(|window| window == character),
     }
 }

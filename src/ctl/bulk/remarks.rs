@@ -1,7 +1,7 @@
 //! [`Remarks`]: what a loader reports about a file before it writes.
 //!
-//! Every loader counts here each cell that it changes and each row that it drops or replaces.
-//! The first case of each kind and column is the example.
+//! A remark describes a change that has only one plausible meaning, such as a skipped title. The
+//! first case of each kind and column is the example.
 
 use std::collections::BTreeMap;
 
@@ -46,11 +46,11 @@ impl Remarks {
         self.remarks.push(Remark { example: remark, advice: "", count: 1 });
     }
 
-    /// One line for each remark. The counts are shown only if the whole file was read.
-    pub fn lines(&self, is_whole_file: bool) -> Vec<String> {
+    /// One line for each remark.
+    pub fn lines(&self) -> Vec<String> {
         let line = |Remark { example, advice, count }: &Remark| match count {
             _ if advice.is_empty() => example.clone(),
-            2.. if is_whole_file => format!("{example} ({count} such cases); {advice}"),
+            2.. => format!("{example} ({count} such cases); {advice}"),
             _ => format!("{example}; {advice}"),
         };
         self.remarks.iter().map(line).collect()

@@ -1,53 +1,87 @@
-//! [`RepeatedKeys`]: finds the rows of a file that replace earlier ones.
+//! [`RepeatedKeys`]: finds a row of a file that would replace a different row.
+//!
+//! The hashes of the rows wait in a temporary file, so memory is bounded for any number of rows.
 
 #![allow(clippy::disallowed_types, reason = "the map is never iterated")]
 
-use super::remarks::Remarks;
 use std::collections::HashMap;
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use tempfile::SpooledTempFile;
 
-/// Keys that are remembered. They take about 70 MiB.
-const MAX_REMEMBERED_KEYS: usize = 3_000_000;
+/// The rows that one pass compares. They take about 50 MiB.
+const ROWS_PER_PASS: u64 = 1_500_000;
+const MEMORY_BYTES: usize = 8 << 20;
 
-/// The keys of the rows that were read.
-#[derive(Clone, Default)]
+/// The rows that were read.
 pub struct RepeatedKeys {
-    /// The first line of each key, by the key's hash.
-    lines: HashMap<u64, u64>,
-    /// A key was not remembered.
-    is_full: bool,
+    /// The hash of the key, the hash of the value, and the line of each row.
+    rows: BufWriter<SpooledTempFile>,
+    count: u64,
+    hasher: RandomState,
 }
 
 impl RepeatedKeys {
-    /// Notes the key of a row. `shown` returns the key as a message shows it.
-    pub fn add(
-        &mut self,
-        line: u64,
-        key: &[u8],
-        remarks: &mut Remarks,
-        shown: impl FnOnce() -> String,
-    ) {
-        let hash = self.lines.hasher().hash_one(key);
-        let first = match self.lines.len() {
-            ..MAX_REMEMBERED_KEYS => Some(*self.lines.entry(hash).or_insert(line)),
-            _ => self.lines.get(&hash).copied(),
-        };
-        match first {
-            Some(first) if first == line => {}
-            Some(first) => remarks.add("only the last row of a repeated key is kept", 0, || {
-                format!(
-                    "line {line} has the same key as line {first}, {}, and replaces it",
-                    shown()
-                )
-            }),
-            None if self.is_full => {}
-            None => {
-                self.is_full = true;
-                remarks.push(format!(
-                    "the file has more than {MAX_REMEMBERED_KEYS} keys; rows from line {line} on \
-                     may replace each other without a warning"
-                ));
+    /// `None` if the user has allowed repeated keys.
+    pub fn unless(keeps_last: bool) -> Option<Self> {
+        let rows = BufWriter::new(tempfile::spooled_tempfile(MEMORY_BYTES));
+        (!keeps_last).then(|| Self { rows, count: 0, hasher: RandomState::new() })
+    }
+
+    /// Adds a row.
+    pub fn add(&mut self, line: u64, key: &[u8], value: &[u8]) -> Result<(), String> {
+        self.count += 1;
+        let row = [self.hasher.hash_one(key), self.hasher.hash_one(value), line];
+        self.rows.write_all(row.map(u64::to_ne_bytes).as_flattened()).map_err(no_file)
+    }
+
+    /// Fails if two rows of the file `name` have the same key and different values.
+    pub fn check(self, name: &str) -> Result<(), String> {
+        let Some((line, first)) = self.find(ROWS_PER_PASS).map_err(no_file)? else { return Ok(()) };
+        Err(format!(
+            "{name} line {line}: the row has the same key as line {first}, and would replace it; \
+             to keep the last row of each key, use --keep-last"
+        ))
+    }
+
+    fn find(self, rows_per_pass: u64) -> io::Result<Option<(u64, u64)>> {
+        let mut file = BufReader::new(self.rows.into_inner()?);
+        let passes = self.count.div_ceil(rows_per_pass);
+        for pass in 0..passes {
+            let mut seen = HashMap::with_capacity(self.count.min(rows_per_pass) as usize);
+            file.rewind()?;
+            for _ in 0..self.count {
+                let mut row = [[0; 8]; 3];
+                file.read_exact(row.as_flattened_mut())?;
+                let [key, value, line] = row.map(u64::from_ne_bytes);
+                if key % passes != pass {
+                    continue;
+                }
+                let (first_value, first_line) = *seen.entry(key).or_insert((value, line));
+                if first_value != value {
+                    return Ok(Some((line, first_line)));
+                }
             }
+        }
+        Ok(None)
+    }
+}
+
+fn no_file(error: io::Error) -> String {
+    format!("cannot use a temporary file in TMPDIR: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_key_is_found_in_any_pass() {
+        for repeated in 1..=20_u8 {
+            let mut keys = RepeatedKeys::unless(false).unwrap();
+            (1..=40_u8).for_each(|line| keys.add(line.into(), &[line % 20], b"same").unwrap());
+            keys.add(41, &[repeated % 20], b"other").unwrap();
+            assert_eq!(keys.find(7).unwrap(), Some((41, repeated.into())));
         }
     }
 }

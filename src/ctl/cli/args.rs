@@ -1,18 +1,20 @@
 //! The command line.
 
-pub use super::options::{Conditions, Sending, Wait};
-
-use super::additions::{CertArgs, InitArgs, UsageArgs, flag, parse_moment, parse_past_moment};
+use super::backslashes::Backslashes;
 use super::help;
-use super::options::{NodeAt, parse_address, parse_node_at};
+use super::options::{
+    Conditions, Encoded, NodeAt, OpenRange, Sending, Wait, parse_address, parse_moment,
+    parse_node_at, parse_past_moment,
+};
 use super::table_args::Table;
 use beachdb_base::LeaseId;
 use beachdb_base::limits::MAX_LEASE_TTL_MS;
+use beachdb_base::timeline::Moment;
 use beachdb_base::units::{parse_bytes, parse_duration};
 use beachdb_client::{LoginArgs, TlsArgs};
 use beachdb_proto::monitor::Outcome;
 use beachdb_proto::{ErrorCode, Opcode};
-use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
+use clap::{Args as ClapArgs, Parser, Subcommand};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -71,7 +73,7 @@ pub struct Global {
 
 /// What to do.
 #[derive(Subcommand, Debug)]
-#[command(subcommands = [UsageArgs::command(), InitArgs::command(), CertArgs::command()], mut_subcommands(help::complete))]
+#[command(mut_subcommands(help::complete))]
 pub enum Command {
     /// Store a value under a key
     #[command(visible_alias = "set")]
@@ -163,6 +165,12 @@ pub enum Command {
     Verify(Verify),
     /// Delete all keys in a range, as one operation
     DeleteRange(DeleteRange),
+    /// Show what fills the database: live data, history, prefixes, keys, and users
+    Usage(Usage),
+    /// Create a cluster on nodes that wait with --join
+    Init(Init),
+    /// Create a certificate authority, and certificates for nodes and clients
+    Cert(Cert),
 }
 
 impl Command {
@@ -182,51 +190,6 @@ impl Command {
                 | Self::Txn(_)
                 | Self::Table(Table::Put(_) | Table::Set(_) | Table::Get(_) | Table::Del(_))
         )
-    }
-
-    /// Its name on the command line.
-    #[must_use]
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::Put(_) => "put",
-            Self::Get(_) => "get",
-            Self::Mget(_) => "mget",
-            Self::Del(_) => "del",
-            Self::Scan(_) => "scan",
-            Self::Keys(_) => "keys",
-            Self::Batch(_) => "batch",
-            Self::Txn(_) => "txn",
-            Self::Watch(_) => "watch",
-            Self::History(_) => "history",
-            Self::Load(_) => "load",
-            Self::Export(_) => "export",
-            Self::Import(_) => "import",
-            Self::Table(_) => "table",
-            Self::Lease(_) => "lease",
-            Self::Lock(_) => "lock",
-            Self::Elect(_) => "elect",
-            Self::Ping => "ping",
-            Self::Status => "status",
-            Self::Stats => "stats",
-            Self::Clients(_) => "clients",
-            Self::Slowlog => "slowlog",
-            Self::Trace(_) => "trace",
-            Self::Doctor(_) => "doctor",
-            Self::Top(_) => "top",
-            Self::Monitor(_) => "monitor",
-            Self::Frame(_) => "frame",
-            Self::Completions { .. } => "completions",
-            Self::Member(_) => "member",
-            Self::Region(_) => "region",
-            Self::User(_) => "user",
-            Self::Auth(_) => "auth",
-            Self::TransferLeader(_) => "transfer-leader",
-            Self::Compact(_) => "compact",
-            Self::Backup(_) => "backup",
-            Self::Checkpoint(_) => "checkpoint",
-            Self::Verify(_) => "verify",
-            Self::DeleteRange(_) => "delete-range",
-        }
     }
 }
 
@@ -296,9 +259,9 @@ pub struct TraceExport {
 /// `put`.
 #[derive(ClapArgs, Debug)]
 pub struct Put {
-    /// The key: text with escapes
+    /// The key
     pub key: String,
-    /// The value: text with escapes
+    /// The value
     #[arg(
         required_unless_present = "file",
         conflicts_with = "file",
@@ -309,11 +272,11 @@ pub struct Put {
     #[arg(long)]
     pub file: Option<PathBuf>,
     /// Read KEY and VALUE as hexadecimal
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// Do not decode escapes in KEY and VALUE; useful for JSON and Windows paths
-    #[arg(long, conflicts_with = "hex")]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
     /// Delete the key when this lease ends
     #[arg(long, value_name = "ID", value_parser = parse_lease)]
     pub lease: Option<LeaseId>,
@@ -328,7 +291,7 @@ pub struct Put {
 /// One key, or every key that begins with a prefix.
 #[derive(ClapArgs, Debug)]
 pub struct KeyOrPrefix {
-    /// The key: text with escapes
+    /// The key
     #[arg(required_unless_present = "prefix")]
     pub key: Option<String>,
     /// Select all keys that begin with PREFIX, instead of one key
@@ -369,16 +332,16 @@ pub struct Get {
     pub with_seq: bool,
     /// Read the state as of this sequence number or time
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
-    pub snapshot: Option<u64>,
+    pub snapshot: Option<Moment>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
     #[arg(long, conflicts_with = "snapshot")]
     pub stale: bool,
     /// Use hexadecimal for KEY and for the printed value
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// Do not decode escapes in KEY
-    #[arg(long, conflicts_with = "hex")]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
     /// Write the value to a file, byte for byte; - is stdout
     #[arg(long, conflicts_with = "prefix")]
     pub file: Option<PathBuf>,
@@ -391,11 +354,11 @@ pub struct Del {
     #[command(flatten)]
     pub keys: KeyOrPrefix,
     /// Read KEY as hexadecimal
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// Do not decode escapes in KEY
-    #[arg(long, conflicts_with = "hex")]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
     /// What must be true of the key.
     #[command(flatten)]
     pub conditions: Conditions,
@@ -404,33 +367,36 @@ pub struct Del {
 /// `mget`.
 #[derive(ClapArgs, Debug)]
 pub struct Mget {
-    /// The keys: text with escapes
+    /// The keys
     #[arg(required = true, value_name = "KEY")]
     pub keys: Vec<String>,
     /// Read the state as of this sequence number or time
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
-    pub snapshot: Option<u64>,
+    pub snapshot: Option<Moment>,
     /// Use hexadecimal for the keys and for the output
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// Do not decode escapes in the keys
-    #[arg(long, conflicts_with = "hex")]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
 }
 
 /// `delete-range`.
 #[derive(ClapArgs, Debug)]
 pub struct DeleteRange {
-    /// The first key of the range: text with escapes; "" means the first key in the database
+    /// The first key of the range
     pub start: String,
-    /// The end of the range, exclusive; "" means no end
+    /// The end of the range, exclusive
     pub end: String,
     /// Read START and END as hexadecimal
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// Do not decode escapes in START and END
-    #[arg(long, conflicts_with = "hex")]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
+    /// Which ends of a deleted range may be empty.
+    #[command(flatten)]
+    pub open: OpenRange,
 }
 
 /// `scan`.
@@ -455,7 +421,7 @@ pub struct Scan {
 /// `keys`.
 #[derive(ClapArgs, Debug)]
 pub struct Keys {
-    /// Print only keys that begin with PREFIX: text with escapes, without wildcards [default: all
+    /// Print only keys that begin with PREFIX, without wildcards [default: all
     /// keys]
     pub prefix: Option<String>,
     /// The same, as scan has it
@@ -480,16 +446,16 @@ pub struct Listing {
     pub count: bool,
     /// Read the state as of this sequence number or time
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
-    pub snapshot: Option<u64>,
+    pub snapshot: Option<Moment>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
     #[arg(long)]
     pub stale: bool,
     /// Use hexadecimal for START, END, PREFIX, and the output
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// Do not decode escapes in START, END, and PREFIX
-    #[arg(long, conflicts_with = "hex")]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
 }
 
 /// `batch`.
@@ -497,9 +463,15 @@ pub struct Listing {
 pub struct Batch {
     /// The file with one write or condition on each line; - is stdin
     pub file: PathBuf,
-    /// Do not decode escapes in keys and values; useful for JSON and Windows paths
+    /// Do not decode escapes, and accept bytes that are not UTF-8
     #[arg(long)]
     pub raw: bool,
+    /// Which ends of a deleted range may be empty.
+    #[command(flatten)]
+    pub open: OpenRange,
+    /// The encoding of the file.
+    #[command(flatten)]
+    pub encoded: Encoded,
 }
 
 /// `txn`.
@@ -507,18 +479,24 @@ pub struct Batch {
 pub struct Txn {
     /// The file with the statements of the transaction; - is stdin
     pub file: PathBuf,
-    /// Do not decode escapes in keys and values; useful for JSON and Windows paths
+    /// Do not decode escapes, and accept bytes that are not UTF-8
     #[arg(long)]
     pub raw: bool,
-    /// Exit with code 1 if a condition does not hold; the operations after else are still executed
+    /// Exit with code 1 if a condition does not hold, even if the transaction has an else
     #[arg(long)]
     pub check: bool,
+    /// Which ends of a deleted range may be empty.
+    #[command(flatten)]
+    pub open: OpenRange,
+    /// The encoding of the file.
+    #[command(flatten)]
+    pub encoded: Encoded,
 }
 
 /// `watch`.
 #[derive(ClapArgs, Debug)]
 pub struct Watch {
-    /// The key, or the first key of a range: text with escapes
+    /// The key, or the first key of a range
     #[arg(value_name = "KEY|START", required_unless_present = "prefix", conflicts_with = "prefix")]
     pub key: Option<String>,
     /// Watch all keys from START up to END, exclusive; "" means no end
@@ -528,7 +506,7 @@ pub struct Watch {
     pub prefix: Option<String>,
     /// Start at this sequence number, or after the revision of this time [default: the next change]
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
-    pub from: Option<u64>,
+    pub from: Option<Moment>,
     /// Start with the oldest change that the history still has
     #[arg(long, conflicts_with = "from")]
     pub all: bool,
@@ -536,33 +514,35 @@ pub struct Watch {
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
     /// Use hexadecimal for KEY, START, END, PREFIX, and the output
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// Do not decode escapes in KEY, START, END, and PREFIX
-    #[arg(long, conflicts_with = "hex")]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
 }
 
 /// `history`.
 #[derive(ClapArgs, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-#[command(arg = flag("times", "Begin each line with the time of its change, in UTC"))]
 pub struct History {
+    /// Begin each line with the time of its change, in UTC
+    #[arg(long)]
+    pub times: bool,
     /// What to do instead.
     #[command(subcommand)]
     pub action: Option<HistoryAction>,
-    /// The key: text with escapes. For the key trim, type \x74rim
+    /// The key. For the key trim, type --escapes '\x74rim'
     #[arg(required = true)]
     pub key: Option<String>,
     /// Print at most this many versions
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
     /// Use hexadecimal for KEY and the output
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// Do not decode escapes in KEY
-    #[arg(long, conflicts_with = "hex")]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
 }
 
 /// `history trim`.
@@ -572,7 +552,7 @@ pub enum HistoryAction {
     Trim {
         /// The first sequence number to keep, or a time such as '1h ago'
         #[arg(value_parser = parse_past_moment)]
-        seq: u64,
+        seq: Moment,
     },
 }
 
@@ -617,11 +597,11 @@ pub enum Lease {
 /// `lock`.
 #[derive(ClapArgs, Debug)]
 pub struct Lock {
-    /// The name of the lock: text with escapes
+    /// The name of the lock
     pub name: String,
-    /// Do not decode escapes in NAME
-    #[arg(long)]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
     /// How to hold it.
     #[command(flatten)]
     pub holding: Holding,
@@ -630,9 +610,9 @@ pub struct Lock {
 /// `elect`.
 #[derive(ClapArgs, Debug)]
 pub struct Elect {
-    /// The name of the election: text with escapes
+    /// The name of the election
     pub name: String,
-    /// What this candidate publishes while it leads, such as its address: text with escapes
+    /// What this candidate publishes while it leads, such as its address
     #[arg(required_unless_present_any = ["leader", "listen"], allow_negative_numbers = true)]
     pub value: Option<String>,
     /// Print the present leader instead of campaigning
@@ -641,9 +621,9 @@ pub struct Elect {
     /// Print the present leader and each later one, until Ctrl-C
     #[arg(long, visible_alias = "observe", conflicts_with_all = ["value", "ttl", "wait", "command"])]
     pub listen: bool,
-    /// Do not decode escapes in NAME and VALUE
-    #[arg(long)]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
     /// How to lead.
     #[command(flatten)]
     pub holding: Holding,
@@ -689,15 +669,27 @@ pub struct Load {
     /// Read tab-separated keys and values, one pair per line
     #[arg(long, required = true)]
     pub tsv: bool,
-    /// Skip the header row, which is the first line that is not blank
+    /// Skip the header row, and any title above it
     #[arg(long)]
     pub skip_header: bool,
+    /// Load the first row, even if it looks like a header
+    #[arg(long, conflicts_with = "skip_header")]
+    pub no_header: bool,
     /// Remove the quotes that spreadsheets add around fields with commas, quotes, or line breaks
     #[arg(long)]
     pub quoted: bool,
     /// Decode \xNN and the other escapes in keys and values, as scan prints them
     #[arg(long)]
     pub escapes: bool,
+    /// Store backslashes, quotes, further tabs, and bytes that are not UTF-8 as they are
+    #[arg(long)]
+    pub raw: bool,
+    /// If a key is repeated, keep its last value
+    #[arg(long)]
+    pub keep_last: bool,
+    /// The encoding of the file.
+    #[command(flatten)]
+    pub encoded: Encoded,
     /// How the lines are sent.
     #[command(flatten)]
     pub sending: Sending,
@@ -705,28 +697,35 @@ pub struct Load {
 
 /// `export`.
 #[derive(ClapArgs, Debug)]
-#[command(arg = flag("skip-leased", "Leave out the keys that had a lease, such as those of locks"))]
 pub struct Export {
-    /// Print only keys that begin with PREFIX: text with escapes [default: all keys]
+    /// Leave out the keys that had a lease, such as those of locks
+    #[arg(long)]
+    pub skip_leased: bool,
+    /// Print only keys that begin with PREFIX [default: all keys]
     pub prefix: Option<String>,
     /// The same, as scan has it
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
     pub prefix_option: Option<String>,
     /// Read the state as of this sequence number or time
     #[arg(long, value_name = "SEQ", value_parser = parse_past_moment)]
-    pub snapshot: Option<u64>,
+    pub snapshot: Option<Moment>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
     #[arg(long)]
     pub stale: bool,
-    /// Do not decode escapes in PREFIX
-    #[arg(long)]
-    pub raw: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
 }
 
 /// `import`.
 #[derive(ClapArgs, Debug)]
-#[command(arg = flag("skip-leased", "Leave out the keys that had a lease, such as those of locks"))]
 pub struct Import {
+    /// Leave out the keys that had a lease, such as those of locks
+    #[arg(long)]
+    pub skip_leased: bool,
+    /// Import the keys that had a lease as permanent keys
+    #[arg(long, conflicts_with = "skip_leased")]
+    pub drop_leases: bool,
     /// The output of export; - is stdin
     pub file: PathBuf,
     /// Write only keys that do not exist, so that newer values stay
@@ -735,11 +734,13 @@ pub struct Import {
     /// How the lines are sent.
     #[command(flatten)]
     pub sending: Sending,
+    /// The encoding of the file.
+    #[command(flatten)]
+    pub encoded: Encoded,
 }
 
 /// `member`.
 #[derive(Subcommand, Debug)]
-#[command(subcommands = [super::member_update::command()])]
 pub enum Member {
     /// List the members, as known to the leader
     List,
@@ -753,6 +754,12 @@ pub enum Member {
     /// Replace a member that lost its disk: remove it, add it, wait until it has caught up, and
     /// promote it
     Replace(Replace),
+    /// Change the address at which the other members reach a member
+    Update {
+        /// The number of the member, and the new address of its peer port
+        #[arg(value_name = "N=HOST:PORT", value_parser = parse_node_at)]
+        member: NodeAt,
+    },
 }
 
 /// `member add`.
@@ -815,15 +822,16 @@ pub enum User {
 
 /// `user add`.
 #[derive(ClapArgs, Debug)]
-#[command(arg = flag("backup", "Grant the right to download backups, which includes read access to all keys"))]
 pub struct UserAdd {
+    /// Grant the right to download backups, which includes read access to all keys
+    #[arg(long)]
+    pub backup: bool,
     /// The user name: 1 to 64 printable ASCII characters without spaces
     pub name: String,
     /// Grant all rights, including the management of users and members
     #[arg(long)]
     pub admin: bool,
-    /// Grant read access to keys that begin with PREFIX: text with escapes, "" for all keys.
-    /// Repeatable
+    /// Grant read access to keys that begin with PREFIX. Repeatable
     #[arg(long, value_name = "PREFIX")]
     pub read: Vec<String>,
     /// Grant write access to keys that begin with PREFIX. Repeatable
@@ -833,6 +841,12 @@ pub struct UserAdd {
     /// beachd --tls-client-ca)
     #[arg(long, value_name = "DNSNAME")]
     pub certificate: Option<String>,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
+    /// Allow an empty PREFIX, which means all keys
+    #[arg(long)]
+    pub all_keys: bool,
 }
 
 /// A user.
@@ -847,7 +861,7 @@ pub struct UserName {
 pub struct UserGrant {
     /// The user name
     pub name: String,
-    /// The prefix of the keys: text with escapes, "" for all keys
+    /// The prefix of the keys
     pub prefix: String,
     /// Grant read access only
     #[arg(long, conflicts_with = "write")]
@@ -855,6 +869,12 @@ pub struct UserGrant {
     /// Grant write access only
     #[arg(long)]
     pub write: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
+    /// Allow an empty PREFIX, which means all keys
+    #[arg(long)]
+    pub all_keys: bool,
 }
 
 /// `user revoke`.
@@ -864,6 +884,9 @@ pub struct UserRevoke {
     pub name: String,
     /// The prefix, exactly as granted
     pub prefix: String,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
 }
 
 /// `auth`.
@@ -937,18 +960,23 @@ pub struct Verify {
 
 /// `compact`.
 #[derive(ClapArgs, Debug)]
-#[command(arg = flag("all-nodes", "Compact all members in turn, and report the freed space").conflicts_with("no_wait"))]
 pub struct Compact {
-    /// The first key of the range: text with escapes [default: the first key in the database]
+    /// Compact all members in turn, and report the freed space
+    #[arg(long, conflicts_with = "no_wait")]
+    pub all_nodes: bool,
+    /// The first key of the range [default: the first key in the database]
     pub start: Option<String>,
     /// The end of the range, exclusive [default: no end]
     pub end: Option<String>,
     /// Read START and END as hexadecimal
-    #[arg(long)]
+    #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
     /// Start the compaction and return; stats shows its progress
     #[arg(long)]
     pub no_wait: bool,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
 }
 
 /// `doctor`.
@@ -982,7 +1010,7 @@ pub struct Monitor {
     /// Show only these requests: get,put,delete,write,scan,multi_get,…
     #[arg(long, value_delimiter = ',', value_name = "NAME,…", value_parser = parse_opcode)]
     pub requests: Vec<Opcode>,
-    /// Show only requests whose first key begins with PREFIX: text with escapes, at most 64 bytes
+    /// Show only requests whose first key begins with PREFIX, which has at most 64 bytes
     #[arg(long, value_name = "PREFIX", default_value = "")]
     pub prefix: String,
     /// Show only requests with this outcome: any, ok, error, or the name of an error, such as busy
@@ -1000,6 +1028,9 @@ pub struct Monitor {
     /// Exit after this many requests
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
 }
 
 fn parse_opcode(name: &str) -> Result<Opcode, String> {
@@ -1078,4 +1109,51 @@ pub struct FrameExplain {
     /// Show long keys and values in full instead of shortening them
     #[arg(long)]
     pub full: bool,
+}
+
+/// `usage`.
+#[derive(ClapArgs, Debug)]
+pub struct Usage {
+    /// Measure only keys that begin with PREFIX [default: all keys]
+    pub prefix: Option<String>,
+    /// Show at most this many rows in each list
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub limit: u16,
+    /// What a backslash in an argument means.
+    #[command(flatten)]
+    pub backslashes: Backslashes,
+}
+
+/// `init`.
+#[derive(ClapArgs, Debug)]
+pub struct Init {
+    /// The number and the peer port of each member
+    #[arg(required = true, value_name = "N=HOST:PEERPORT", value_delimiter = ',', value_parser = parse_node_at)]
+    pub members: Vec<NodeAt>,
+    /// Add this admin, and require logins [default: admin, with TLS or with beachd --auth on]
+    #[arg(long, value_name = "NAME")]
+    pub admin: Option<String>,
+    /// How long to wait until all members vote
+    #[arg(long, value_parser = parse_duration, default_value = "1m")]
+    pub wait: Duration,
+}
+
+/// `cert`.
+#[derive(ClapArgs, Debug)]
+pub struct Cert {
+    /// Directory for all files; created if it does not exist
+    #[arg(value_parser = beachdb_env::os::path_parser())]
+    pub dir: PathBuf,
+    /// The name or IP address of each node; further names of one node follow after commas
+    #[arg(value_name = "HOST")]
+    pub nodes: Vec<String>,
+    /// Create a certificate for this client; repeatable. A new CA always gets one for admin
+    #[arg(long, value_name = "NAME")]
+    pub client: Vec<String>,
+    /// Lifetime of the new certificates
+    #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=7_300))]
+    pub days: u32,
+    /// Replace the named certificates if they exist; the CA stays
+    #[arg(long)]
+    pub renew: bool,
 }

@@ -57,9 +57,9 @@ Examples:
 
 Run beachctl COMMAND --help for examples, JSON output, and exit codes of a command.
 Without a command, beachctl opens a prompt. If stdin is not a terminal, it runs the commands from stdin until one fails.
-At the prompt, Ctrl-C ends the running command. The history is in ~/.local/state/beachctl/history.
+At the prompt, Ctrl-C ends the running command. Lines without values are saved in ~/.local/state/beachctl/history.
 
-Keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes; --raw disables them.";
+Values are stored as typed, and --escapes decodes \\xNN \\n \\r \\t \\\\ \\\". The prompt and scripts decode them unless --raw is given.";
 
 const EXACTLY_ONCE: &str = "\
 With --exactly-once, a write is retried until the deadline, even if its reply is lost, but it is applied only once. This \
@@ -70,7 +70,10 @@ With --explain, stderr shows how long the request spent in each stage, such as t
 With --json, stderr shows {\"node\",\"request\":{\"opcode\",\"total_ns\",\"stages_ns\",\"completed_by\",\"waited_for\",…}}.";
 
 const TEXT: &str = "\
-Keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes. With --raw, escapes are not decoded.";
+A value in an argument is taken as typed. A key with a backslash needs --raw, or --escapes, which decodes \\xNN \\n \\r \\t \\\\ \\\".";
+
+const WORDS: &str = "\
+In the file, keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes. With --raw, escapes are not decoded.";
 
 const SNAPSHOT: &str = "\
 --snapshot reads the data as it was after the write with this sequence number, as far back as the history reaches. \
@@ -79,14 +82,15 @@ last revision recorded at or before it. This revision is printed to stderr. With
 
 const HOLDING: [&str; 2] = [
     "COMMAND runs in a process group of its own, with the variables BEACH_FENCE (the fencing number), BEACH_LEASE, and BEACH_LOCK_KEY. \
-     beachctl forwards signals to the group, and exits with the code of COMMAND. Processes that remain in the group are then killed.",
-    "If no renewal is acknowledged for two thirds of the TTL, the group receives SIGTERM. SIGKILL follows before the lease can have \
-     expired, and the exit code is 4. The group is also killed if beachctl is killed, or is suspended for that long.",
+     beachctl forwards signals to the group, and exits with the code of COMMAND. The lock is kept until the group is empty, \
+     for at most 10 s. Processes that remain are then killed, and beachctl fails.",
+    "If no renewal is acknowledged for two thirds of the TTL, the group and its descendants receive SIGTERM. SIGKILL follows before the lease can have \
+     expired, and the exit code is 4. They are also killed if beachctl is killed, or is suspended for that long.",
 ];
 
 const FENCE: &str = "\
 Each holder has a greater fencing number than those before it. A request of an old holder can arrive late, so the protected resource must \
-refuse a number that is smaller than one that it has seen. With txn --check, use: if $BEACH_LOCK_KEY created = $BEACH_FENCE.";
+refuse a number that is smaller than one that it has seen. With txn, use: if $BEACH_LOCK_KEY seq = $BEACH_FENCE; if $BEACH_LOCK_KEY lease = $BEACH_LEASE.";
 
 const JSON_LEASE: &str = "{\"lease\",\"ttl_ms\",\"remaining_ms\"}";
 
@@ -105,8 +109,8 @@ const PAGES: &[Page] = &[
         command: "put",
         examples: &[
             "beachctl put beach 'fine sand'",
-            "beachctl put 'a\\x00b' --file photo.jpg",
-            "beachctl put conf '{\"path\":\"C:\\\\temp\"}' --raw",
+            "beachctl put 'a\\x00b' --escapes --file photo.jpg",
+            "beachctl put path 'C:\\temp'",
             "beachctl put beach wet --if-exists",
             "beachctl put visitor/7 anna --ttl 30s",
             "beachctl put beach sand --explain",
@@ -174,8 +178,7 @@ const PAGES: &[Page] = &[
         command: "delete-range",
         examples: &["beachctl delete-range log/2025 log/2026"],
         notes: &[
-            "If START and END are both empty, every key is deleted without confirmation. If a script passes variables here, it should \
-             begin with set -u, which stops the script if a variable is not set.",
+            "An empty START needs --open-start, and an empty END needs --open-end. So an unset variable of a script deletes nothing.",
             TEXT,
             EXACTLY_ONCE,
             EXPLAIN,
@@ -229,7 +232,7 @@ const PAGES: &[Page] = &[
   # a comment",
             "The writes are applied only if every condition holds. SEQ is the number that get --with-seq prints. Words may be \
              'in single quotes' or \"quoted with \\xNN\".",
-            TEXT,
+            WORDS,
             EXACTLY_ONCE,
             EXPLAIN,
         ],
@@ -263,11 +266,11 @@ const PAGES: &[Page] = &[
             "All conditions see the data before the transaction. If all of them hold, the operations before else are executed, and \
              otherwise those after it. A range is PREFIX* or START END. A transaction cannot put a key twice, or put and delete it. \
              A value condition on a missing key does not hold. Words may be 'in single quotes' or \"quoted with \\xNN\".",
-            "The output has a line for each executed operation, as in the text protocol. The last line is END then or END else. The exit \
-             code is 0 in both cases. With --check, it is 1 after END else.",
+            "The output has a line for each executed operation, as in the text protocol. The last line is END then or END else. After \
+             END else, the exit code is 1 if the transaction has no else, or if --check is given.",
             "A transaction on the command line:
   echo 'if tide = high; put tide low; else; get tide' | beachctl txn -",
-            TEXT,
+            WORDS,
             EXACTLY_ONCE,
             EXPLAIN,
         ],
@@ -277,7 +280,7 @@ const PAGES: &[Page] = &[
              \"more\",\"total\"?}, {\"op\":\"txn\",\"succeeded\",\"ops\"}",
             JSON_ENTRY,
         ],
-        no: "the file is not a transaction, a condition does not hold and --check is given",
+        no: "the file is not a transaction, a condition does not hold and there is no else, or --check is given",
     },
     Page {
         command: "watch",
@@ -329,10 +332,10 @@ const PAGES: &[Page] = &[
         command: "load",
         examples: &["beachctl load --tsv data.tsv", "beachctl load --tsv --skip-header --quoted -"],
         notes: &[
-            "Each line is KEY<TAB>VALUE; the value is everything after the first tab. Line endings, a byte-order mark, and blank \
-             lines are ignored, and UTF-16 is converted. Everything else is stored unchanged. To load the output of scan, use --escapes.",
-            "Repeated keys, further columns, and escapes or quotes that are not decoded cause a warning with an example. For a \
-             regular file, all warnings precede the first write. For a pipe, each warning precedes the write of its line.",
+            "Each line is KEY<TAB>VALUE. Line endings, a byte-order mark, and blank lines are ignored. To load the output of scan, \
+             use --escapes.",
+            "The whole input is checked first, so a long pipe is copied to TMPDIR. If a line is invalid or ambiguous, nothing is \
+             written, and the error names the flag that decides. Examples are a header, a repeated key, quotes, and a third column.",
             "Lines are sent in order, in batches, with several batches in flight. Each batch is atomic. After a failure, load reports \
              which lines are durable, which lines have an unknown outcome, and which value of --resume-from continues the \
              load. It is safe to load lines again: the same writes are applied in the same order.",
@@ -375,13 +378,13 @@ const PAGES: &[Page] = &[
         notes: &[
             "Each line is {\"key\":…,\"value\":…}, as beachctl export prints it. For data that is not \
              UTF-8, use key_base64 or value_base64. Line endings, a byte-order mark, and blank lines \
-             are ignored, and UTF-16 is converted.",
-            "Imported keys have no lease, so they never expire. import warns about keys that had one. \
+             are ignored. The whole input is checked first, so a long pipe is copied to TMPDIR.",
+            "Imported keys have no lease, so they never expire. Keys that had one need --skip-leased or --drop-leases. \
              All keys get new sequence numbers.",
             "A line replaces the value of an existing key. With --if-absent, the line is skipped \
              instead. This option needs read access, too, and sends one batch at a time.",
-            "Lines are sent in batches, as by beachctl load, so an import is not atomic. After an \
-             invalid line or a failure, import reports which lines are durable, and which value of \
+            "Lines are sent in batches, as by beachctl load, so an import is not atomic. After a \
+             failure, import reports which lines are durable, and which value of \
              --resume-from continues the import.",
         ],
         json: &[
@@ -755,7 +758,7 @@ const PAGES: &[Page] = &[
              FILE. Both refuse a backup that was interrupted.",
         ],
         json: &[
-            "{\"file\",\"bytes\",\"seconds\",\"regions\":[{\"region\",\"endpoint\",\"last_seq\",\"bytes\"}]}",
+            "{\"file\",\"bytes\",\"seconds\",\"regions\":[{\"region\",\"endpoint\",\"last_seq\",\"bytes\",\"cluster_uid\"}]}",
         ],
         no: "FILE exists, the reader of stdout has ended",
     },
@@ -818,7 +821,7 @@ const PAGES: &[Page] = &[
         examples: &["beachctl user revoke app shared/"],
         notes: &[],
         json: &["{\"user\",\"index\"}"],
-        no: "",
+        no: "the user has no grant on this prefix",
     },
     Page {
         command: "user token",

@@ -1,9 +1,13 @@
 //! Options and values that several commands share.
 
-use beachdb_base::NodeId;
 use beachdb_base::address::{Address, AddressError};
+use beachdb_base::text_reader::Decoding;
+use beachdb_base::timeline::Moment;
 use beachdb_base::units::parse_duration;
+use beachdb_base::{NodeId, SequenceNumber};
+use beachdb_env::os::wall_clock;
 use clap::Args as ClapArgs;
+use encoding_rs::Encoding;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -37,6 +41,76 @@ pub struct Sending {
     /// Append a line to this file for each acknowledged batch
     #[arg(long, value_name = "FILE")]
     pub ack_log: Option<PathBuf>,
+}
+
+/// The encoding of a file that people edit.
+#[derive(ClapArgs, Clone, Copy, Debug, Default)]
+pub struct Encoded {
+    /// The encoding, such as windows-1252 or shift_jis [default: UTF-8, or what a byte-order mark
+    /// names]
+    #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
+    encoding: Option<&'static Encoding>,
+}
+
+impl Encoded {
+    /// With `raw`, a file without a named encoding may have any bytes.
+    pub fn decoding(self, raw: bool) -> Decoding {
+        match self.encoding {
+            Some(encoding) => Decoding::Text(encoding),
+            None if raw => Decoding::Bytes,
+            None => Decoding::UTF_8,
+        }
+    }
+}
+
+fn parse_encoding(label: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(label.as_bytes())
+        .ok_or("expected a name such as utf-8, utf-16le, windows-1250, koi8-r, gbk, or shift_jis")
+}
+
+/// Which ends of a deleted range may be empty. An unset variable of a script is empty, too.
+#[derive(ClapArgs, Clone, Copy, Debug, Default)]
+pub struct OpenRange {
+    /// Allow an empty START, which deletes from the first key in the database
+    #[arg(long)]
+    open_start: bool,
+    /// Allow an empty END, which deletes up to the last key in the database
+    #[arg(long)]
+    open_end: bool,
+}
+
+impl OpenRange {
+    /// Refuses an empty end without its flag.
+    pub fn check(self, start: &[u8], end: &[u8]) -> Result<(), String> {
+        let (meaning, flags) = match (start.is_empty(), end.is_empty()) {
+            (true, true) if !self.open_start || !self.open_end => {
+                ("START and END are empty, so every key", "--open-start --open-end")
+            }
+            (true, _) if !self.open_start => {
+                ("START is empty, so all keys before END", "--open-start")
+            }
+            (_, true) if !self.open_end => {
+                ("END is empty, so all keys from START on", "--open-end")
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{meaning} would be deleted. If you mean that, add {flags}"))
+    }
+}
+
+/// Reads a sequence number or a time.
+pub fn parse_moment(text: &str) -> Result<Moment, String> {
+    Moment::parse(text, wall_clock().as_millis() as u64)
+}
+
+/// The same, but 0 does not stand for the present.
+pub fn parse_past_moment(text: &str) -> Result<Moment, String> {
+    match parse_moment(text)? {
+        Moment::Revision(SequenceNumber::ZERO) => {
+            Err("0 is not in the history, whose first sequence number is 1".into())
+        }
+        moment => Ok(moment),
+    }
 }
 
 /// How long to wait for a node to catch up.

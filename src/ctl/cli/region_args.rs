@@ -32,6 +32,9 @@ pub struct Split {
     /// KEY is hexadecimal
     #[arg(long, conflicts_with = "table")]
     pub hex: bool,
+    /// What a backslash in KEY means.
+    #[command(flatten)]
+    pub backslashes: super::backslashes::Backslashes,
     /// The node that leads the new region first [default: the leader of the old one]
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     pub leader: Option<u64>,

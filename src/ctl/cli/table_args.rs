@@ -1,9 +1,8 @@
 //! The command line of `table`.
 
-use super::options::{Conditions, Sending};
+use super::options::{Conditions, Encoded, Sending};
 use beachdb_client::table::KeyColumn;
 use clap::{Args, Subcommand, ValueEnum};
-use encoding_rs::Encoding;
 use std::path::PathBuf;
 
 /// `table`.
@@ -142,9 +141,12 @@ pub struct Load {
     /// Read one JSON object per line [default: if the file begins with {]
     #[arg(long, conflicts_with = "Csv")]
     pub ndjson: bool,
-    /// The encoding, such as windows-1251 or shift_jis [default: UTF-8, UTF-16, or windows-1252]
-    #[arg(long, value_name = "NAME", value_parser = parse_encoding)]
-    pub encoding: Option<&'static Encoding>,
+    /// If rows have the same key, keep the last one
+    #[arg(long)]
+    pub keep_last: bool,
+    /// The encoding of the file.
+    #[command(flatten)]
+    pub encoded: Encoded,
     /// How the rows are sent.
     #[command(flatten)]
     pub sending: Sending,
@@ -163,13 +165,12 @@ pub struct Csv {
     /// The character between cells, or the word tab [default: comma, semicolon, tab, or |]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator)]
     pub separator: Option<char>,
-    /// Whether quotes around a cell are removed [default: remove, unless a file with tabs or | uses
-    /// them as text]
+    /// Whether quotes around a cell are removed [default: remove]
     #[arg(long, value_name = "ACTION")]
     pub quotes: Option<Quotes>,
     /// The line of the header [default: the first row that names all parts of the key and is no
-    /// title, within the first 50 lines]
-    #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u32).range(1..=HEAD_LINES as i64))]
+    /// title, within the first 50 lines]. With --columns, 0 means no header
+    #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u32).range(0..=HEAD_LINES as i64))]
     pub header_line: Option<u32>,
     /// Name the columns of a file without a header; - skips a column. To replace a header's names,
     /// add --header-line
@@ -184,6 +185,18 @@ pub struct Csv {
     /// Treat cells with this text as empty, such as n/a. Repeatable
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null: Vec<String>,
+    /// What to do with a last row that begins with a word such as Total
+    #[arg(long, value_name = "ACTION")]
+    pub total: Option<Total>,
+}
+
+/// What a last row such as `Total,17` is.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Total {
+    /// It is a sum, and is not loaded
+    Skip,
+    /// It is a row like any other
+    Keep,
 }
 
 /// What a quote at the beginning of a cell means.
@@ -202,14 +215,6 @@ pub enum Decimal {
     Point,
     /// 1.234,5
     Comma,
-}
-
-fn parse_encoding(label: &str) -> Result<&'static Encoding, &'static str> {
-    match Encoding::for_label(label.as_bytes()) {
-        Some(encoding) if encoding.is_ascii_compatible() => Ok(encoding),
-        Some(_) => Err("convert the file to UTF-8; UTF-16 with a byte-order mark needs no option"),
-        None => Err("expected a name such as utf-8, windows-1250, koi8-r, gbk, or shift_jis"),
-    }
 }
 
 fn parse_separator(text: &str) -> Result<char, &'static str> {

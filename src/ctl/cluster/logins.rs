@@ -3,7 +3,7 @@
 
 use super::regions::finish;
 use super::session::Session;
-use crate::compat::messages;
+use crate::error_texts;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::access::AccessChange;
@@ -127,7 +127,7 @@ pub(crate) fn change_users(
 ) -> Result<LogIndex, Failure> {
     // An earlier run may have deleted the user in some regions only.
     let is_gone = |error: &ClientError| {
-        matches!(change, AccessChange::Delete(_)) && messages::is_unknown_user(error)
+        matches!(change, AccessChange::Delete(_)) && error_texts::is_unknown_user(error)
     };
 
     // Before the change, which may end this login.
@@ -160,8 +160,9 @@ pub(crate) fn change_users(
         }
         for region in others {
             let changed = regions.client(region).and_then(|client| client.change_users(change));
-            let is_inherited =
-                |error: &ClientError| known.get(region).is_none() && messages::is_known_user(error);
+            let is_inherited = |error: &ClientError| {
+                known.get(region).is_none() && error_texts::is_known_user(error)
+            };
             if let Err(error) = changed
                 && !is_gone(&error)
                 && !is_inherited(&error)

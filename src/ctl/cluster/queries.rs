@@ -2,7 +2,6 @@
 
 use super::regions;
 use super::session::Session;
-use crate::cli::additions::moment_of;
 use crate::text::output::Failure;
 use beachdb_base::SequenceNumber;
 use beachdb_base::query::Query;
@@ -68,11 +67,11 @@ pub(crate) fn revision_at(
 /// The sequence number for the option `--snapshot` of a read that begins at `key`.
 pub(crate) fn snapshot(
     session: &mut Session,
-    stored: Option<u64>,
+    moment: Option<Moment>,
     key: &[u8],
     is_stale: bool,
 ) -> Result<SequenceNumber, Failure> {
-    match moment_of(stored.unwrap_or(0)) {
+    match moment.unwrap_or(Moment::Revision(SequenceNumber::ZERO)) {
         Moment::Time(_) if regions::is_for_all(session)? => Err(Failure::Usage(
             "each region has its own revision for this time; choose one with --region N".into(),
         )),

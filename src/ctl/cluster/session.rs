@@ -73,13 +73,13 @@ impl Session {
     /// Opens a separate connection to one node of this session's cluster.
     pub(crate) fn connect(&self, endpoint: &str) -> Result<Client, ClientError> {
         let client = Client::with_options(self.options(&[endpoint.to_owned()]))?;
-        // If the user gave only this endpoint, it defines the cluster, even after a rebuild.
+        // If the user gave only this endpoint, a restored copy there has replaced the cluster.
         let is_only = self.global.endpoints == [endpoint];
         // The first node that has answered may belong to an abandoned cluster.
         let is_candidate =
             !self.home.is_confirmed() && self.global.endpoints.iter().any(|at| at == endpoint);
-        if !is_only && !is_candidate {
-            self.home.check(&client)?;
+        if !is_candidate {
+            self.home.check(&client, is_only)?;
         }
         self.region_note.give(&client);
         Ok(client)
@@ -89,11 +89,6 @@ impl Session {
     /// its first connection then says so.
     pub(crate) fn shows_one_region(&self, shows_one: bool) {
         self.region_note.0.store(shows_one && self.global.region.is_none(), Ordering::Relaxed);
-    }
-
-    /// Sets whether the next requests fail in an unrelated cluster, instead of following it.
-    pub(crate) fn pin_cluster(&self, is_pinned: bool) {
-        self.home.pin(is_pinned);
     }
 
     /// The router, connected on first use and kept.

@@ -25,13 +25,16 @@ use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Instant;
 
+/// The longest file of `--from`. Its document takes up to 16 times as much memory.
+const MAX_SAVED_BYTES: usize = 8 << 20;
+
 /// `doctor`.
 pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
     let mut regions = None;
     let survey = match &args.from {
         Some(file) => {
-            let text = std::fs::read(file).map_err(|e| Failure::cannot("read", file, e))?;
-            let document = serde_json::from_slice::<Value>(&text).ok().map(printable::escaped);
+            let text = crate::text::bytes::read_text(file, MAX_SAVED_BYTES)?;
+            let document = serde_json::from_str::<Value>(&text).ok().map(printable::escaped);
             document.as_ref().and_then(Survey::from_json).ok_or_else(|| {
                 Failure::Failed(format!("{} was not written by doctor --save", file.display()))
             })?

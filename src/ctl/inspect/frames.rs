@@ -8,13 +8,13 @@ use crate::text::bytes::read_all;
 use crate::text::document::Line;
 use crate::text::output::Failure;
 use beachdb_base::batch::BatchRef;
-use beachdb_base::text_reader::TextReader;
+use beachdb_base::text_reader::{Decoding, decode};
 use beachdb_proto::explain::{batch_json, explain_batch, explain_frame, frame_json};
 use beachdb_proto::frame::{CrcPolicy, FLAG_NO_CRC};
 use beachdb_proto::inline::{self, InlineCommand};
 use beachdb_proto::{HelloRequest, PROTOCOL_VERSION, Request, text};
 use serde_json::json;
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
 /// Most bytes taken as input: a few of the largest frames, in hex.
@@ -112,8 +112,7 @@ fn input_bytes(input: &FrameInput) -> Result<Vec<u8>, Failure> {
 
 /// Returns `None` for raw frames and batches, whose headers always contain a zero byte.
 fn as_text(bytes: &[u8]) -> Option<String> {
-    let mut text = String::new();
-    TextReader::new(bytes).read_to_string(&mut text).ok()?;
+    let text = decode(bytes, Decoding::UTF_8).ok()?;
     if text.contains('\0') { None } else { Some(text) }
 }
 

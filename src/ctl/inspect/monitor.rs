@@ -9,8 +9,7 @@ use crate::cluster::session::Session;
 use crate::cluster::survey::time;
 use crate::text::document::{Line, add_exact_key};
 use crate::text::output::Failure;
-use crate::text::wildcard;
-use crate::text::{bytes, printable, readable};
+use crate::text::{printable, readable};
 use beachdb_env::os::pause;
 use beachdb_proto::documents::{self, Document, MonitoredRequest};
 use beachdb_proto::{MonitorRequest, text};
@@ -23,10 +22,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// `monitor`.
 pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
-    let prefix = bytes::parse("--prefix", &args.prefix, false)?;
-    if wildcard::is_suspected(&args.prefix, false) {
-        wildcard::hint_for_prefix(&prefix);
-    }
+    let prefix = args.backslashes.bound("--prefix", &args.prefix, false)?;
     let filter = MonitorRequest {
         opcodes: args.requests.iter().fold(0, |all, opcode| all | 1 << opcode.byte()),
         one_in: args.sample,

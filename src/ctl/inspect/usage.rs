@@ -2,16 +2,14 @@
 
 mod summary;
 
-use crate::cli::additions::UsageArgs;
+use crate::cli::args::Usage as Args;
 use crate::cluster::answers::ask;
 use crate::cluster::session::Session;
 use crate::cluster::{queries, regions};
-use crate::text::bytes::typed;
 use crate::text::document::add_key;
 use crate::text::output::{Failure, table};
 use crate::text::printable::fetch;
 use crate::text::readable::show;
-use crate::text::wildcard;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::query::Query;
@@ -34,12 +32,10 @@ struct Report {
 }
 
 /// `usage`.
-pub(crate) fn run(session: &mut Session, args: &UsageArgs) -> Result<(), Failure> {
+pub(crate) fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let argument = args.prefix.as_deref().unwrap_or("");
-    let prefix = typed("PREFIX", argument, false, args.raw)?;
-    if wildcard::is_suspected(argument, args.raw) {
-        wildcard::hint_for_prefix(&prefix);
-    }
+    let prefix = args.backslashes.bound("PREFIX", argument, false)?;
+
     if prefix.len() > MAX_KEY_BYTES {
         return Err(Failure::Usage(format!("PREFIX has more than {MAX_KEY_BYTES} bytes")));
     }

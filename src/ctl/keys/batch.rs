@@ -29,36 +29,25 @@ pub fn run(session: &mut Session, args: &Batch) -> Result<(), Failure> {
 }
 
 fn read(args: &Batch) -> Result<WriteBatch, Failure> {
-    let mut lines = TextLines::open(&args.file, MAX_LINE_BYTES)?;
+    let mut lines = TextLines::open(&args.file, args.encoded.decoding(args.raw), MAX_LINE_BYTES)?
+        .advising_raw();
     let mut batch = WriteBatch::new();
     let mut line = Vec::new();
-    let mut quotes_at = None;
     let refused = |why: String| Failure::Failed(format!("{why}; nothing was sent"));
     while lines.next(&mut line).map_err(refused)? {
-        if let Err(why) = add_line(&mut batch, line.trim_ascii_end(), args.raw) {
+        if let Err(why) = add_line(&mut batch, line.trim_ascii_end(), args) {
             let why = lines.at(&format!("{why}{}", lines.lone_returns(&line)));
             return Err(refused(why));
         }
-        if quotes_at.is_none() && !args.raw && words::had_quotes(&line) {
-            quotes_at = Some(lines.number());
-        }
-    }
-    if let Some(line) = quotes_at {
-        eprintln!(
-            "beachctl: batch: line {line} has a word in single quotes, which are not stored (version 0.1.0 stored them). To store them, write \"'x'\""
-        );
-    }
-    if let Some(remark) = lines.encoding_remark() {
-        eprintln!("beachctl: batch: {remark}");
     }
     Ok(batch)
 }
 
-fn add_line(batch: &mut WriteBatch, line: &[u8], raw: bool) -> Result<(), String> {
+fn add_line(batch: &mut WriteBatch, line: &[u8], options: &Batch) -> Result<(), String> {
     if line.trim_ascii_start().starts_with(b"#") {
         return Ok(());
     }
-    let tokens = words::split(line, raw)?;
+    let tokens = words::split(line, options.raw)?;
     let Some((command, args)) = tokens.split_first() else { return Ok(()) };
     let is = |names: &[&str]| names.iter().any(|name| command.is_keyword(name));
     let refused = |e: BatchError| e.to_string();
@@ -66,6 +55,7 @@ fn add_line(batch: &mut WriteBatch, line: &[u8], raw: bool) -> Result<(), String
         [key, value] if is(&["put", "set"]) => batch.put(&key.bytes, &value.bytes).map_err(refused),
         [key] if is(&["del", "delete", "rm"]) => batch.delete(&key.bytes).map_err(refused),
         [start, end] if is(&["delrange", "delete-range"]) => {
+            options.open.check(&start.bytes, &end.bytes)?;
             batch.delete_range(&start.bytes, &end.bytes).map_err(refused)
         }
         [key, expect @ ..] if is(&["if"]) => {

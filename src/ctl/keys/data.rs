@@ -8,11 +8,10 @@ use super::{lease, scan};
 use crate::cli::args::{Del, DeleteRange, Get, Mget, Put, Target};
 use crate::cluster::queries;
 use crate::cluster::session::Session;
-use crate::text::bytes::{is_printable, read_all, typed};
+use crate::text::bytes::{is_printable, read_all};
 use crate::text::document::{Line, add_key, add_value};
 use crate::text::output::Failure;
 use crate::text::readable::{quote, show};
-use crate::text::wildcard;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{WriteBatch, prefix_end};
 use beachdb_base::limits::MAX_VALUE_BYTES;
@@ -23,22 +22,12 @@ use std::time::Instant;
 
 /// `put`.
 pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
-    let key = typed("KEY", &put.key, put.hex, put.raw)?;
+    let key = put.backslashes.key("KEY", &put.key, put.hex)?;
     let value = match (&put.file, &put.value) {
         (Some(file), _) => read_all(file, MAX_VALUE_BYTES)?,
-        (None, Some(value)) => typed("VALUE", value, put.hex, put.raw)?,
+        (None, Some(value)) => put.backslashes.value("VALUE", value, put.hex)?,
         (None, None) => return Err(Failure::Usage("put needs a VALUE or --file".into())),
     };
-    if let Some(text) = &put.value
-        && !put.hex
-        && text.as_bytes() != value
-        && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
-    {
-        eprintln!(
-            "beachctl: warning: VALUE is JSON, but its escapes were decoded; use --raw to store it \
-             unchanged"
-        );
-    }
 
     let expect = expected(&put.conditions);
     if put.lease.is_some() || put.ttl.is_some() {
@@ -58,20 +47,14 @@ pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
 pub fn del(session: &mut Session, del: &Del) -> Result<(), Failure> {
     let target = del.keys.target().ok_or_else(key_or_prefix)?;
     let key = match target {
-        Target::Key(argument) => {
-            let key = typed("KEY", argument, del.hex, del.raw)?;
-            if wildcard::is_suspected(argument, del.raw) {
-                wildcard::hint_for_key(&key, "--prefix");
-            }
-            key
-        }
+        Target::Key(key) => del.backslashes.bound("KEY", key, del.hex)?,
         Target::Prefix(prefix) => {
             if expected(&del.conditions).is_some() {
                 return Err(Failure::Usage(
                     "a condition needs one KEY, and cannot be used with --prefix".into(),
                 ));
             }
-            return delete_prefix(session, &typed("PREFIX", prefix, del.hex, del.raw)?);
+            return delete_prefix(session, &del.backslashes.bound("PREFIX", prefix, del.hex)?);
         }
     };
     let written = match expected(&del.conditions) {
@@ -84,6 +67,14 @@ pub fn del(session: &mut Session, del: &Del) -> Result<(), Failure> {
     report_written(session, written, 1)
 }
 
+fn report_absent(key: &[u8]) {
+    let hint = match key.strip_suffix(b"*") {
+        Some(prefix) => format!("; for all keys with a prefix, use get --prefix {}", quote(prefix)),
+        None => String::new(),
+    };
+    eprintln!("beachctl: key {} not found{hint}", quote(key));
+}
+
 fn key_or_prefix() -> Failure {
     Failure::Usage("expected a KEY, or --prefix PREFIX".into())
 }
@@ -91,8 +82,7 @@ fn key_or_prefix() -> Failure {
 /// `del --prefix`.
 fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
     if prefix.is_empty() {
-        let why =
-            "an empty prefix matches every key. To delete all keys, use delete-range \"\" \"\"";
+        let why = "an empty prefix matches every key. To delete all keys, use delete-range \"\" \"\" --open-start --open-end";
         return Err(Failure::Usage(why.into()));
     }
     let mut batch = WriteBatch::new();
@@ -116,9 +106,6 @@ fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
         }
         counted.ok()
     };
-    if deleted == Some(0) {
-        wildcard::hint_for_prefix(prefix);
-    }
     document["deleted"] = deleted.into();
     let printed = match deleted {
         Some(keys) if !session.out.json => writeln!(io::stdout(), "deleted keys: {keys}"),
@@ -130,11 +117,9 @@ fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
 
 /// `delete-range`.
 pub fn delete_range(session: &mut Session, args: &DeleteRange) -> Result<(), Failure> {
-    let start = typed("START", &args.start, args.hex, args.raw)?;
-    let end = typed("END", &args.end, args.hex, args.raw)?;
-    if wildcard::is_suspected(&args.start, args.raw) {
-        wildcard::hint_for_start(&start, "del --prefix");
-    }
+    let start = args.backslashes.bound("START", &args.start, args.hex)?;
+    let end = args.backslashes.bound("END", &args.end, args.hex)?;
+    args.open.check(&start, &end).map_err(Failure::Usage)?;
     let mut batch = WriteBatch::new();
     batch.delete_range(&start, &end).map_err(|e| Failure::Usage(e.to_string()))?;
     let written = session.regions()?.write(&batch)?;
@@ -144,9 +129,13 @@ pub fn delete_range(session: &mut Session, args: &DeleteRange) -> Result<(), Fai
 /// `get`.
 pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
     let key = match get.keys.target().ok_or_else(key_or_prefix)? {
-        Target::Key(key) => typed("KEY", key, get.hex, get.raw)?,
+        Target::Key(key) => get.backslashes.key("KEY", key, get.hex)?,
         Target::Prefix(prefix) => {
-            return scan::get_prefix(session, get, &typed("PREFIX", prefix, get.hex, get.raw)?);
+            return scan::get_prefix(
+                session,
+                get,
+                &get.backslashes.bound("PREFIX", prefix, get.hex)?,
+            );
         }
     };
     let snapshot = queries::snapshot(session, get.snapshot, &key, false)?;
@@ -163,8 +152,7 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
             add_key(&mut document, &key, get.hex);
             drop(writeln!(io::stdout(), "{}", Line(&document)));
         }
-        eprintln!("beachctl: key {} not found", quote(&key));
-        wildcard::hint_for_key(&key, "--prefix");
+        report_absent(&key);
         return Err(Failure::Silent);
     };
     if let Some(file) = get.file.as_ref().filter(|f| f.as_os_str() != "-") {
@@ -205,7 +193,7 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
     let keys: Vec<Vec<u8>> = mget
         .keys
         .iter()
-        .map(|key| typed("KEY", key, mget.hex, mget.raw))
+        .map(|key| mget.backslashes.key("KEY", key, mget.hex))
         .collect::<Result<_, _>>()?;
     let first = keys.first().map_or(&[][..], Vec::as_slice);
     let snapshot = queries::snapshot(session, mget.snapshot, first, false)?;
@@ -226,10 +214,7 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
             continue;
         }
         match found {
-            None => {
-                eprintln!("beachctl: key {} not found", quote(key));
-                wildcard::hint_for_key(key, "get --prefix");
-            }
+            None => report_absent(key),
             Some((_, value)) => {
                 writeln!(out, "{}\t{}", show(key, mget.hex), show(value, mget.hex))?;
             }

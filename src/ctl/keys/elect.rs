@@ -4,7 +4,6 @@ use super::lock;
 use super::watch::end_if_unread;
 use crate::cli::args::Elect as Args;
 use crate::cluster::session::Session;
-use crate::text::bytes::typed;
 use crate::text::document::{Line, add_key, add_value};
 use crate::text::output::{Failure, Output};
 use crate::text::readable::show;
@@ -15,9 +14,14 @@ use std::io::{self, Write};
 
 /// `elect`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
-    let name = lock::name(&args.name, args.raw)?;
+    let name = lock::name(&args.name, args.backslashes)?;
     if let Some(value) = &args.value {
-        return lock::hold(session, &name, &typed("VALUE", value, false, args.raw)?, &args.holding);
+        return lock::hold(
+            session,
+            &name,
+            &args.backslashes.value("VALUE", value, false)?,
+            &args.holding,
+        );
     }
     let election = Election::new(&name);
     let out = session.out;

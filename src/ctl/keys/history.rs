@@ -1,14 +1,11 @@
 //! history: the versions of a key that the cluster still has, and where the history starts.
 
 use super::watch::{document, text};
-use crate::cli::additions::moment_of;
 use crate::cli::args::{History, HistoryAction};
 use crate::cluster::session::Session;
 use crate::cluster::{queries, regions};
-use crate::text::bytes::typed;
 use crate::text::document::Line;
 use crate::text::output::Failure;
-use crate::text::wildcard;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::timeline::{Moment, TimelineView, show_time};
 use beachdb_base::{RegionId, SequenceNumber};
@@ -22,14 +19,10 @@ const ATTEMPTS: u32 = 3;
 
 /// `history`.
 pub fn run(session: &mut Session, args: &History) -> Result<(), Failure> {
-    run_with(session, args, false)
-}
-
-pub(crate) fn run_with(session: &mut Session, args: &History, times: bool) -> Result<(), Failure> {
     match (&args.action, &args.key) {
-        (Some(HistoryAction::Trim { seq }), _) => trim(session, moment_of(*seq)),
+        (Some(HistoryAction::Trim { seq }), _) => trim(session, *seq),
         (None, Some(key)) => {
-            versions(session, args, &typed("KEY", key, args.hex, args.raw)?, times)
+            versions(session, args, &args.backslashes.key("KEY", key, args.hex)?, args.times)
         }
         (None, None) => Err(Failure::Usage("expected a KEY, or trim SEQ".into())),
     }
@@ -76,7 +69,6 @@ fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> R
     }
     out.flush()?;
     if versions.is_empty() {
-        wildcard::hint_for_key(key, "watch --all --prefix");
         return Err(Failure::Silent);
     }
     Ok(())

@@ -7,47 +7,49 @@
 //! ```
 //!
 //! Invariants:
-//! - The process group of the command has received SIGKILL before the lock is released, and before
-//!   its lease can have expired.
+//! - The process group of the command is empty or has received SIGKILL before the lock is released,
+//!   and before its lease can have expired.
+//! - If the lock is lost, this also holds for the command's descendants in other groups.
 //! - The main thread sends no request while the command runs, so a network that hangs cannot delay
 //!   the signals.
 #![allow(clippy::disallowed_methods, reason = "a tool starts threads")]
 
 use super::lease::note_raised_ttl;
 use crate::cli::args::{Holding, Lock as Args};
+use crate::cli::backslashes::Backslashes;
 use crate::cluster::session::Session;
 use crate::process::job::{self, Job, not_started};
 use crate::process::signals::{self, Signals};
-use crate::text::bytes::{self, typed};
+use crate::text::bytes;
 use crate::text::document::{Line, add_key};
 use crate::text::output::Failure;
 use crate::text::readable::{quote, show};
-use beachdb_base::SequenceNumber;
-use beachdb_base::change::{Change, ChangeKind};
-use beachdb_client::{Client, ErrorCode, LeaseState, Lock, WatchOptions};
+use beachdb_client::{ErrorCode, LeaseState, Lock};
 use serde_json::json;
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 /// How often the main thread looks at the lease.
 const TICK: Duration = Duration::from_millis(50);
+/// How long the process group may outlive its command. A compressor may still be writing the
+/// command's output.
+const LINGER: Duration = Duration::from_secs(10);
 /// The time between SIGTERM and SIGKILL if the lock is known to be lost. The next holder may be
 /// running already.
 const SHORT_GRACE: Duration = Duration::from_millis(500);
 
 /// `lock`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
-    hold(session, &name(&args.name, args.raw)?, b"", &args.holding)
+    hold(session, &name(&args.name, args.backslashes)?, b"", &args.holding)
 }
 
 /// The name of a lock or an election.
-pub(super) fn name(text: &str, raw: bool) -> Result<Vec<u8>, Failure> {
+pub(super) fn name(text: &str, backslashes: Backslashes) -> Result<Vec<u8>, Failure> {
     if text.is_empty() {
         return Err(Failure::Usage("NAME must not be empty".into()));
     }
-    typed("NAME", text, false, raw)
+    backslashes.key("NAME", text, false)
 }
 
 /// Acquires the lock `name` with a key that has `value`, holds it as `args` say, and releases it.
@@ -59,12 +61,11 @@ pub(super) fn hold(
 ) -> Result<(), Failure> {
     let signals = Signals::catch().map_err(|e| not_started("cannot catch signals", &e))?;
     let lock = acquire(session, &signals, (name, value), args)?;
-    let held = WatchedLock::watch(&lock, session.client()?.sibling())?;
+    let held = HeldLock { lock: &lock };
     let result = match args.command.is_empty() {
         true => held.until_signal(session, &signals),
         false => held.while_running(args, &signals),
     };
-    drop(held);
     // From here on, a second Ctrl-C ends this program at once.
     drop(signals);
     let ttl = lock.lease().ttl();
@@ -107,51 +108,16 @@ fn acquire(
     }
 }
 
-/// A lock, and a thread that watches its key.
-struct WatchedLock<'a> {
+/// A lock that was acquired.
+struct HeldLock<'a> {
     lock: &'a Lock,
-    /// The key is gone, or this value was dropped. Either ends the thread.
-    is_over: Arc<AtomicBool>,
 }
 
-impl<'a> WatchedLock<'a> {
-    /// The lease alone would report a revocation late, and a deleted key never.
-    fn watch(lock: &'a Lock, mut client: Client) -> Result<Self, Failure> {
-        let is_over = Arc::new(AtomicBool::new(false));
-        let there = Arc::clone(&is_over);
-        let guard = lock.guard();
-        let lease = lock.lease().id();
-        let key = WatchOptions::key(lock.key());
-        let mut from = SequenceNumber(lock.fence()).next();
-        let ends = move |change: &Change| !matches!(change.kind, ChangeKind::Put { lease: own, .. } if own == lease);
-        spawn(move || {
-            while !there.load(Ordering::SeqCst) {
-                let mut watch = client.watch(key.clone().from(from));
-                let is_gone = loop {
-                    match watch.wait() {
-                        Ok(changes) if changes.iter().any(ends) => break true,
-                        _ if there.load(Ordering::SeqCst) => return,
-                        Err(e) if e.code() == Some(ErrorCode::SnapshotTooOld) => break false,
-                        // The watch pauses after an error. The lease covers an outage.
-                        Ok(_) | Err(_) => {}
-                    }
-                };
-                // The history no longer has all changes, so the present state decides.
-                let result = (!is_gone).then(|| client.txn().compare(guard.clone()).commit());
-                match result {
-                    Some(Ok(result)) if result.succeeded => from = result.seq.next(),
-                    Some(Err(_)) => std::thread::sleep(TICK),
-                    Some(Ok(_)) | None => there.store(true, Ordering::SeqCst),
-                }
-            }
-            signals::wake();
-        })?;
-        Ok(Self { lock, is_over })
-    }
-
-    /// Whether the cluster has reported that the lock is lost.
+impl HeldLock<'_> {
+    /// Whether the cluster has reported that the lock is lost. The first call starts a watch of the
+    /// lock's key.
     fn is_gone(&self) -> bool {
-        self.is_over.load(Ordering::SeqCst) || self.lock.lease().state() == LeaseState::Ended
+        self.lock.lease().wait_lost(Duration::ZERO) == LeaseState::Ended
     }
 
     fn lost(&self, consequence: &str) -> Failure {
@@ -161,7 +127,7 @@ impl<'a> WatchedLock<'a> {
                 format!("is lost ({e})")
             }
             _ if self.is_gone() => {
-                "is lost, because its lease has ended or its key was deleted".into()
+                "is lost, because its lease has ended or its key was deleted or changed".into()
             }
             Some(e) => format!("may be lost, because its lease was not renewed in time ({e})"),
             None => "may be lost, because its lease was not renewed in time".into(),
@@ -211,13 +177,24 @@ impl<'a> WatchedLock<'a> {
             ("BEACH_LOCK_KEY", bytes::show(self.lock.key(), false)),
         ];
         let mut job = Job::start(&args.command, &variables, || lease.time_left())?;
+        let mut ended_at = None;
         while !self.is_gone() {
             let left = job.allow(|| lease.time_left());
             if left <= grace {
                 break;
             }
             if let Some(code) = job.exit_code() {
-                return if code == 0 { Ok(()) } else { Err(Failure::Status(code)) };
+                if !job.has_group() {
+                    return if code == 0 { Ok(()) } else { Err(Failure::Status(code)) };
+                }
+                if ended_at.get_or_insert_with(Instant::now).elapsed() >= LINGER {
+                    eprintln!(
+                        "beachctl: the command has exited with {code}, but its process group still \
+                         ran {} s later, and was killed. Start a daemon with setsid",
+                        LINGER.as_secs()
+                    );
+                    return Err(Failure::Status(code.max(1)));
+                }
             }
             if let Some(signal) = signals.wait(TICK.min(left - grace)) {
                 job.signal(signal);
@@ -226,12 +203,6 @@ impl<'a> WatchedLock<'a> {
         let failure = self.lost("; the command was stopped, and may have done a part of its work");
         job.stop(if self.is_gone() { grace.min(SHORT_GRACE) } else { grace });
         Err(failure)
-    }
-}
-
-impl Drop for WatchedLock<'_> {
-    fn drop(&mut self) {
-        self.is_over.store(true, Ordering::SeqCst);
     }
 }
 

@@ -4,11 +4,10 @@ use super::outcome::{aged, print_staleness};
 use crate::cli::args::{Get, Keys, Listing, Scan};
 use crate::cluster::queries;
 use crate::cluster::session::Session;
-use crate::text::bytes::{show, show_into, typed};
+use crate::text::bytes::{show, show_into};
 use crate::text::document::{Line, add_key, add_value};
 use crate::text::output::Failure;
 use crate::text::readable::{self, quote};
-use crate::text::wildcard;
 use beachdb_base::SequenceNumber;
 use beachdb_client::{ClientError, ScanOptions};
 use beachdb_proto::text;
@@ -20,7 +19,7 @@ use std::io::{self, BufWriter, Write};
 pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     let listing = &args.listing;
     let bytes = |what, text: &Option<String>| {
-        typed(what, text.as_deref().unwrap_or_default(), listing.hex, listing.raw)
+        listing.backslashes.bound(what, text.as_deref().unwrap_or_default(), listing.hex)
     };
     let start = bytes("START", &args.start)?;
     let end = bytes("END", &args.end)?;
@@ -40,34 +39,16 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     }
     let prefix = args.prefix.is_some().then(|| bytes("PREFIX", &args.prefix)).transpose()?;
     let options = ScanOptions { start, end, prefix, ..options(listing, args.keys_only) };
-    let count = print(session, options.clone(), listing)?;
-
-    // The hint comes last, so that a long listing does not hide it.
-    let first = args.start.as_deref().unwrap_or_default();
-    if options.end.is_empty() && wildcard::is_suspected(first, listing.raw) {
-        wildcard::hint_for_start(&options.start, "--prefix");
-    }
-    if count == 0
-        && let Some(prefix) = &options.prefix
-    {
-        wildcard::hint_for_prefix(prefix);
-    }
-    Ok(())
+    print(session, options, listing).map(drop)
 }
 
 /// `keys`.
 pub fn keys(session: &mut Session, args: &Keys) -> Result<(), Failure> {
     let listing = &args.listing;
     let prefix = args.prefix.as_ref().or(args.prefix_option.as_ref()).map_or("", |p| p);
-    let prefix = typed("PREFIX", prefix, listing.hex, listing.raw)?;
-    let pattern = prefix.ends_with(b"*").then(|| quote(&prefix));
+    let prefix = listing.backslashes.bound("PREFIX", prefix, listing.hex)?;
     let options = ScanOptions { prefix: Some(prefix), ..options(listing, true) };
-    if print(session, options, listing)? == 0
-        && let Some(pattern) = pattern
-    {
-        eprintln!("beachctl: no key begins with {pattern}; prefixes have no wildcards");
-    }
-    Ok(())
+    print(session, options, listing).map(drop)
 }
 
 /// `get --prefix`.
@@ -77,7 +58,6 @@ pub fn get_prefix(session: &mut Session, get: &Get, prefix: &[u8]) -> Result<(),
     let options = ScanOptions { prefix: Some(prefix.to_vec()), ..options(&listing, false) };
     if print(session, options, &listing)? == 0 {
         eprintln!("beachctl: no key begins with {}", quote(prefix));
-        wildcard::hint_for_prefix(prefix);
         return Err(Failure::Silent);
     }
     Ok(())

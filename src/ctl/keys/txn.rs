@@ -6,7 +6,7 @@ use crate::text::document::{Line, add_key, add_value};
 use crate::text::output::Failure;
 use crate::text::readable;
 use crate::text::text_lines::TextLines;
-use crate::text::words;
+use crate::text::words::{self, MAX_WORDS};
 use beachdb_base::LeaseId;
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
@@ -31,7 +31,8 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     }
     out.push(b'\n');
     let printed = std::io::stdout().write_all(&out);
-    if args.check && !result.succeeded {
+    // With an else, the transaction has done what its author has planned for this case.
+    if !result.succeeded && (args.check || txn.else_ops.is_empty()) {
         let executed = match txn.else_ops.is_empty() {
             true => "nothing was written",
             false => "only the operations after else were executed",
@@ -43,7 +44,8 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
 }
 
 fn read(args: &Args) -> Result<Txn, Failure> {
-    let mut lines = TextLines::open(&args.file, MAX_LINE_BYTES)?;
+    let mut lines = TextLines::open(&args.file, args.encoded.decoding(args.raw), MAX_LINE_BYTES)?
+        .advising_raw();
     let mut pieces = Vec::new();
     let mut line = Vec::new();
     let mut bytes = 0;
@@ -57,21 +59,31 @@ fn read(args: &Args) -> Result<Txn, Failure> {
         let words = words
             .map_err(|why| refused(lines.at(&format!("{why}{}", lines.lone_returns(&line)))))?;
         bytes += words.iter().flat_map(|p| &p.word).map(|word| word.bytes.len()).sum::<usize>();
-        if bytes > MAX_BATCH_BYTES {
-            let why = format!("a transaction has at most {MAX_BATCH_BYTES} bytes");
+        if bytes > MAX_BATCH_BYTES || pieces.len() + words.len() > MAX_WORDS {
+            let why =
+                format!("a transaction has at most {MAX_BATCH_BYTES} bytes and {MAX_WORDS} words");
             return Err(refused(lines.at(&why)));
         }
-        pieces.extend(words);
+        // A blank line has only the end of a statement.
+        if words.len() > 1 {
+            pieces.extend(words);
+        }
     }
     let txn = parse(pieces).map_err(|e| refused(lines.at_column(e.line, &e)))?;
     if txn == Txn::default() {
         let why = "contains no statement; see beachctl txn --help";
         return Err(Failure::Failed(format!("{} {why}", args.file.display())));
     }
-    if let Some(remark) = lines.encoding_remark() {
-        eprintln!("beachctl: txn: {remark}");
-    }
+    check_ranges(&txn, args).map_err(|why| refused(format!("del-each: {why}")))?;
     Ok(txn)
+}
+
+fn check_ranges(txn: &Txn, args: &Args) -> Result<(), String> {
+    txn.then_ops.iter().chain(&txn.else_ops).try_for_each(|op| match op {
+        TxnOp::DeleteEach { start, end } => args.open.check(start, end),
+        TxnOp::Txn(inner) => check_ranges(inner, args),
+        _ => Ok(()),
+    })
 }
 
 /// The result of `txn` as JSON.

@@ -1,16 +1,13 @@
 //! watch: the changes of a key, a prefix, or a range, as they happen; and how `watch` and `history`
 //! print a change.
 
-use crate::cli::additions::moment_of;
 use crate::cli::args::Watch as Args;
 use crate::cluster::queries;
 use crate::cluster::session::Session;
 use crate::process::system;
-use crate::text::bytes::typed;
 use crate::text::document::{Line, add_end, add_key, add_value};
 use crate::text::output::Failure;
 use crate::text::readable::show;
-use crate::text::wildcard;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::timeline::Moment;
 use beachdb_base::{LeaseId, SequenceNumber};
@@ -26,7 +23,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let options = options(args)?;
     let as_json = session.out.json;
     let client = session.client_for(options.start())?;
-    let from = match args.from.map(moment_of) {
+    let from = match args.from {
         Some(Moment::Revision(from)) => from,
         Some(Moment::Time(unix_ms)) => queries::revision_at(client, unix_ms, false)?.next(),
         None if args.all => client.changes(&options)?.floor,
@@ -79,19 +76,13 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
 }
 
 fn options(args: &Args) -> Result<WatchOptions, Failure> {
-    let bytes = |what, text: &str| typed(what, text, args.hex, args.raw);
+    let bytes = |what, text: &str| args.backslashes.bound(what, text, args.hex);
     if let Some(argument) = &args.prefix {
-        let prefix = bytes("PREFIX", argument)?;
-        if wildcard::is_suspected(argument, args.raw) {
-            wildcard::hint_for_prefix(&prefix);
-        }
-        return Ok(WatchOptions::prefix(&prefix));
+        return Ok(WatchOptions::prefix(&bytes("PREFIX", argument)?));
     }
     let key = args.key.as_deref().unwrap_or_default();
     let Some(end) = &args.end else {
-        let key = bytes("KEY", key)?;
-        wildcard::hint_for_key(&key, "--prefix");
-        return Ok(WatchOptions::key(&key));
+        return Ok(WatchOptions::key(&bytes("KEY", key)?));
     };
     let start = bytes("START", key)?;
     let end = bytes("END", end)?;

@@ -1,4 +1,4 @@
-//! [`Guard`]: a process that kills the process group of a command if `beachctl` cannot.
+//! [`Guard`]: a process that kills the processes of a command if `beachctl` cannot.
 //!
 //! This happens if `beachctl` was killed or is stopped.
 //!
@@ -11,13 +11,14 @@
 //! The guard has a process group of its own and blocks all signals, so a signal to the group of
 //! `beachctl` does not end it.
 
+use super::family::Family;
 use super::system;
 use beachdb_base::Nanos;
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::PollFlags;
-use nix::sys::signal::{SIGKILL, SigSet, kill, killpg};
+use nix::sys::signal::{SIGKILL, SIGSTOP, SigSet, kill, killpg};
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, fork, setpgid};
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 /// Set in a message with a process group. Any other message is a deadline.
 const GROUP: u64 = 1 << 63;
+const MAX_SEARCHES: usize = 10;
 /// The longest wait. The clock of a wait stops while the machine is suspended, and that of the
 /// deadlines does not.
 const LONGEST_WAIT: Duration = Duration::from_millis(100);
@@ -41,16 +43,16 @@ pub(super) struct Guard {
 impl Guard {
     /// Starts a guard whose deadline is after the time that `left` returns.
     #[expect(unsafe_code, reason = "fork has no safe form")]
-    pub fn start(left: impl Fn() -> Duration) -> io::Result<Self> {
+    pub fn start(family: Family, left: impl Fn() -> Duration) -> io::Result<Self> {
         let (reader, pipe) = io::pipe()?;
         let clock = OsClock::new();
         let deadline = deadline(&clock, left);
 
-        // SAFETY: the child makes only system calls, which need no lock that another thread could
-        // hold, and it never returns.
+        // SAFETY: the child never returns. It makes only system calls and allocations, and the C
+        // library releases the allocator's locks in a fork.
         let ForkResult::Parent { child: pid } = unsafe { fork() }? else {
             drop(pipe);
-            run(reader, clock, deadline);
+            run(reader, family, clock, deadline);
             // SAFETY: the call takes no pointers. Unlike `exit`, it runs no code of the parent.
             unsafe { nix::libc::_exit(0) }
         };
@@ -102,7 +104,7 @@ fn deadline(clock: &OsClock, left: impl Fn() -> Duration) -> Nanos {
 }
 
 /// The guard process.
-fn run(mut pipe: PipeReader, clock: OsClock, mut deadline: Nanos) {
+fn run(mut pipe: PipeReader, family: Family, clock: OsClock, mut deadline: Nanos) {
     SigSet::all().thread_set_mask().ok();
     // Another name, so that it survives the end of all processes that are named beachctl.
     #[cfg(target_os = "linux")]
@@ -130,6 +132,20 @@ fn run(mut pipe: PipeReader, clock: OsClock, mut deadline: Nanos) {
     }
 
     if let Some(group) = group {
-        killpg(Pid::from_raw(group), SIGKILL).ok();
+        kill_family(family, Pid::from_raw(group));
     }
+}
+
+/// Kills the process group of a command, and its descendants in other groups.
+pub(super) fn kill_family(family: Family, group: Pid) {
+    // A stopped group does no more work, and its children still name it as their parent.
+    killpg(group, SIGSTOP).ok();
+    // A member may start a process before it is killed.
+    for _ in 0..MAX_SEARCHES {
+        let members = family.outside(group);
+        if members.iter().filter(|pid| kill(**pid, SIGKILL).is_ok()).count() == 0 {
+            break;
+        }
+    }
+    killpg(group, SIGKILL).ok();
 }

@@ -44,7 +44,13 @@ pub(super) fn set(signal: Signal, handler: SigHandler) -> SigHandler {
 }
 
 /// Lets a signal take its default action as soon as its handler returns.
+#[expect(unsafe_code, reason = "a handler must not call `exit`, and nix has no `_exit`")]
 pub(super) fn raise_again(number: i32) {
+    // The first process of a container has no default actions.
+    if std::process::id() == 1 {
+        // SAFETY: the call takes no pointers.
+        unsafe { nix::libc::_exit(128 + number) };
+    }
     let signal = Signal::try_from(number).expect("a handler receives its own signal");
     set(signal, SigHandler::SigDfl);
     signal::raise(signal).ok();

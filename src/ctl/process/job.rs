@@ -9,7 +9,8 @@
     reason = "a tool opens the terminal, times itself, and sleeps"
 )]
 
-use super::guard::Guard;
+use super::family::{self, Family};
+use super::guard::{Guard, kill_family};
 use super::{handlers, system};
 use crate::text::output::Failure;
 use nix::sys::signal::{SigHandler, Signal, kill, killpg};
@@ -33,6 +34,7 @@ pub(crate) struct Job {
     code: Option<u8>,
     /// The terminal, while the group has it.
     terminal: Option<File>,
+    family: Family,
     guard: Guard,
 }
 
@@ -50,9 +52,15 @@ impl Job {
         variables: &[(&str, String)],
         left: impl Fn() -> Duration,
     ) -> Result<Self, Failure> {
-        let guard = Guard::start(left).map_err(|e| not_started("cannot start a process", &e))?;
+        let family = Family::new();
+        let guard =
+            Guard::start(family, left).map_err(|e| not_started("cannot start a process", &e))?;
         let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).envs(variables.iter().cloned()).process_group(0);
+        command
+            .args(&words[1..])
+            .envs(variables.iter().cloned())
+            .envs([family.variable()])
+            .process_group(0);
 
         let enroll = guard.enrollment();
         let prepare = move || {
@@ -69,6 +77,7 @@ impl Job {
                 pid: Pid::from_raw(child.id() as i32),
                 code: None,
                 terminal: None,
+                family,
                 guard,
             }),
             Err(e) => {
@@ -125,21 +134,38 @@ impl Job {
         self.send(Signal::SIGCONT);
     }
 
+    /// Whether a process of the group still runs. In a container, no process may collect zombies.
+    pub fn has_group(&self) -> bool {
+        let is_member = |process: &family::Process| process.group == self.pid;
+        self.send(None) && family::processes().is_none_or(|all| all.iter().any(is_member))
+    }
+
     /// Returns whether the group has a process.
     fn send(&self, signal: impl Into<Option<Signal>>) -> bool {
         killpg(self.pid, signal).is_ok()
     }
 
-    /// Sends SIGTERM to the group, and SIGKILL after `grace` or at the deadline, whichever is
-    /// first.
+    /// Sends SIGTERM to the group and to its descendants. SIGKILL follows after `grace` or at the
+    /// deadline, whichever is first.
     pub fn stop(mut self, grace: Duration) {
-        self.signal(Signal::SIGTERM);
         let begun = Instant::now();
+        let mut others = self.family.outside(self.pid);
+        self.signal(Signal::SIGTERM);
+        others.retain(|pid| kill(*pid, Signal::SIGTERM).is_ok());
+
         let grace = grace.min(self.guard.left());
-        while begun.elapsed() + STOP_TICK < grace && (self.exit_code().is_none() || self.send(None))
+        while begun.elapsed() + STOP_TICK < grace
+            && (self.exit_code().is_none() || self.has_group() || !others.is_empty())
         {
             std::thread::sleep(STOP_TICK);
+            if let Some(all) = family::processes() {
+                others.retain(|pid| all.iter().any(|process| process.pid == *pid));
+            }
         }
+
+        // Their parents may have ended, so a search would no longer find all of them.
+        others.retain(|pid| kill(*pid, Signal::SIGKILL).is_ok());
+        kill_family(self.family, self.pid);
     }
 }
 

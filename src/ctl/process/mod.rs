@@ -1,5 +1,6 @@
 //! Child processes, signals, and the modes of the terminal.
 
+mod family;
 mod guard;
 mod handlers;
 pub(crate) mod job;

@@ -22,7 +22,7 @@ impl RemovalOnSignal {
         *PATH.write().expect("no holder panics") = Some(path);
 
         let signals = [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGXFSZ];
-        let keeps = |_, before| !matches!(before, SigHandler::SigDfl);
+        let keeps = |_, before| matches!(before, SigHandler::SigIgn);
         Self { _handlers: Handlers::install(&signals, remove_and_end, keeps) }
     }
 }

@@ -108,15 +108,8 @@ fn restore() {
     unistd::write(io::stdout(), LEAVE).ok();
 }
 
-#[expect(unsafe_code, reason = "a handler must not call `exit`, and nix has no `_exit`")]
 extern "C" fn on_signal(signal: i32) {
     restore();
-
-    // The first process of a container has no default actions.
-    if std::process::id() == 1 {
-        // SAFETY: the call takes no pointers.
-        unsafe { libc::_exit(128 + signal) };
-    }
     handlers::raise_again(signal);
 }
 

@@ -2,8 +2,6 @@
 
 use crate::admin::{backup, cert, compaction, init, members, region, upkeep, users};
 use crate::bulk::{export, import, load};
-use crate::cli::additions::Flags;
-use crate::cli::any_command::AnyCommand;
 use crate::cli::args::{Args, Command, Lease, Member, User};
 use crate::cluster::regions;
 use crate::cluster::session::Session;
@@ -17,17 +15,12 @@ use std::io::Write;
 
 /// Runs one command, and explains it if that is wanted.
 pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
-    run_with(session, command, Flags::default())
-}
-
-fn run_with(session: &mut Session, command: &Command, flags: Flags) -> Result<(), Failure> {
-    // The parts of one input must not be divided between two clusters.
-    let is_bulk = matches!(command, Command::Load(_) | Command::Import(_) | Command::Table(_));
-    session.pin_cluster(is_bulk || session.global.exactly_once);
-
-    regions::enter(session)?;
+    // These commands run before there is a cluster.
+    if !matches!(command, Command::Init(_) | Command::Cert(_)) {
+        regions::enter(session)?;
+    }
     session.shows_one_region(shows_one_region(command));
-    let result = run_only(session, command, flags);
+    let result = run_only(session, command);
     session.shows_one_region(false);
     let answered = match &result {
         Ok(()) | Err(Failure::Silent) => true,
@@ -59,7 +52,7 @@ const fn shows_one_region(command: &Command) -> bool {
     )
 }
 
-fn run_only(session: &mut Session, command: &Command, flags: Flags) -> Result<(), Failure> {
+fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
     match command {
         Command::Put(put) => data::put(session, put),
         Command::Get(get) => data::get(session, get),
@@ -70,10 +63,10 @@ fn run_only(session: &mut Session, command: &Command, flags: Flags) -> Result<()
         Command::Batch(batch) => batch::run(session, batch),
         Command::Txn(txn) => txn::run(session, txn),
         Command::Watch(watch) => watch::run(session, watch),
-        Command::History(history) => history::run_with(session, history, flags.times),
+        Command::History(history) => history::run(session, history),
         Command::Load(load) => load::run(session, load),
-        Command::Export(export) => export::run_with(session, export, flags.skip_leased),
-        Command::Import(import) => import::run_with(session, import, flags.skip_leased),
+        Command::Export(export) => export::run(session, export),
+        Command::Import(import) => import::run(session, import),
         Command::Table(table) => table::run(session, table),
         Command::Lease(lease) => lease::run(session, lease),
         Command::Lock(lock) => lock::run(session, lock),
@@ -96,30 +89,18 @@ fn run_only(session: &mut Session, command: &Command, flags: Flags) -> Result<()
         Command::Checkpoint(checkpoint) => upkeep::checkpoint(session, checkpoint),
         Command::Verify(verify) => upkeep::verify(session, verify),
         Command::DeleteRange(range) => data::delete_range(session, range),
-        Command::Compact(compact) if flags.all_nodes => compaction::on_all_nodes(session, compact),
+        Command::Compact(compact) if compact.all_nodes => {
+            compaction::on_all_nodes(session, compact)
+        }
         Command::Compact(compact) => compaction::compact(session, compact),
-        Command::User(user) => users::run_with(session, user, flags.backup),
+        Command::User(user) => users::run(session, user),
+        Command::Usage(args) => usage::run(session, args),
+        Command::Init(args) => init::run(session, args),
+        Command::Cert(args) => cert::run(session.out, args),
         Command::Auth(auth) => users::auth(session, auth),
     }
 }
 
 pub(super) fn print_completions(shell: pages::Shell) -> Result<(), Failure> {
     Ok(std::io::stdout().write_all(&pages::completions(Args::command(), shell))?)
-}
-
-/// Like [`run`], but also for the commands that [`Command`] lacks.
-pub(super) fn run_any(session: &mut Session, command: &AnyCommand) -> Result<(), Failure> {
-    match command {
-        AnyCommand::Released(command, flags) => run_with(session, command, *flags),
-        AnyCommand::Init(args) => init::run(session, args),
-        AnyCommand::Cert(args) => cert::run(session.out, args),
-        AnyCommand::Usage(args) => {
-            regions::enter(session)?;
-            usage::run(session, args)
-        }
-        AnyCommand::MemberUpdate(member) => {
-            regions::enter(session)?;
-            members::update(session, member)
-        }
-    }
 }

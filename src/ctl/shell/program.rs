@@ -1,15 +1,15 @@
 //! The program: runs the command of its arguments, a prompt, or a script.
 
-use super::dispatch::{print_completions, run_any};
+use super::dispatch::{print_completions, run};
 use super::{repl, script};
-use crate::cli::any_command::AnyCommand;
-use crate::cli::args::{Args, Command, Global};
+use crate::cli::args::{Args, Command};
 use crate::cli::habits;
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, Output};
 use beachdb_base::ignored_variables;
 use beachdb_terminal::pages;
-use clap::{CommandFactory, FromArgMatches};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
@@ -18,17 +18,20 @@ use std::process::ExitCode;
 pub fn main(others: &[clap::Command]) -> ExitCode {
     print_client_warnings();
     pages::write_if_asked::<Args>(others);
-    let (global, command) = read_command_line().unwrap_or_else(|e| habits::advise(e).exit());
-    for warning in ignored_variables("BEACHCTL_", &Args::command(), std::env::vars_os()) {
-        eprintln!("beachctl: warning: {warning}");
-    }
+    let mut parser = Args::command();
+    let line = parser.try_get_matches_from_mut(std::env::args_os());
+    let line = line.unwrap_or_else(|e| habits::advise(e).exit());
+    let Args { global, command } = Args::from_arg_matches(&line).unwrap_or_else(|e| e.exit());
     let out = Output { json: global.json };
     // A shell runs this at its start, so it must not need the files that a session reads.
-    if let Some(&Command::Completions { shell }) = command.as_ref().and_then(AnyCommand::released) {
+    if let Some(&Command::Completions { shell }) = command.as_ref() {
         return print_completions(shell).map_or_else(|e| e.report(out), |()| ExitCode::SUCCESS);
     }
+    if let Err(failure) = check_variables(&parser, &line) {
+        return failure.report(out);
+    }
     // This command may have to create those files first.
-    if let Some(AnyCommand::Cert(args)) = &command {
+    if let Some(Command::Cert(args)) = &command {
         return crate::admin::cert::run(out, args)
             .map_or_else(|e| e.report(out), |()| ExitCode::SUCCESS);
     }
@@ -37,7 +40,7 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
         Err(failure) => return failure.report(out),
     };
     let result = match command {
-        Some(command) => run_any(&mut session, &command),
+        Some(command) => run(&mut session, &command),
         None if std::io::stdin().is_terminal() => repl::run(&mut session),
         None => script::run(&mut session),
     };
@@ -47,7 +50,7 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
     }
 }
 
-/// The client library logs a warning when it moves to a different cluster.
+/// The client library logs a warning when it moves to a restored cluster.
 fn print_client_warnings() {
     let mut logger = env_logger::Builder::new();
     logger.filter_module("beachdb_client", log::LevelFilter::Warn);
@@ -56,8 +59,19 @@ fn print_client_warnings() {
     drop(logger.try_init());
 }
 
-fn read_command_line() -> Result<(Global, Option<AnyCommand>), clap::Error> {
-    let line = Args::command().try_get_matches()?;
-    let command = line.subcommand().map(|_| AnyCommand::from_arg_matches(&line)).transpose()?;
-    Ok((Global::from_arg_matches(&line)?, command))
+/// Refuses a misspelled variable, because the command would use another database or user.
+fn check_variables(parser: &clap::Command, line: &ArgMatches) -> Result<(), Failure> {
+    let has_flag = |flag: &clap::Arg| {
+        flag.get_env().is_some()
+            && line.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine)
+    };
+    for variable in ignored_variables("BEACHCTL_", parser, has_flag, std::env::vars_os()) {
+        if variable.is_misspelled {
+            return Err(Failure::Usage(format!(
+                "{variable} Correct or unset it; nothing was sent"
+            )));
+        }
+        eprintln!("beachctl: warning: {variable}");
+    }
+    Ok(())
 }

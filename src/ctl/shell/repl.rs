@@ -3,17 +3,18 @@
 
 mod saved_lines;
 
-use super::dispatch::run_any;
-use crate::cli::any_command::AnyCommand;
+use super::dispatch;
 use crate::cli::args::Command;
+use crate::cli::backslashes::Backslashes;
 use crate::cli::completion::Completion;
+use crate::cli::table_args::Table;
 use crate::cli::{habits, help};
 use crate::cluster::session::Session;
 use crate::process::worker::{self, Worker};
 use crate::text::output::{Failure, Output};
 use crate::text::words;
 use beachdb_proto::text::Token;
-use clap::{Args as ClapArgs, CommandFactory, Parser};
+use clap::{Args as ClapArgs, CommandFactory, FromArgMatches, Parser};
 use rustyline::Editor;
 use rustyline::error::ReadlineError;
 use saved_lines::SavedLines;
@@ -30,7 +31,7 @@ pub(crate) struct Line {
     #[command(flatten)]
     flags: Flags,
     #[command(subcommand)]
-    pub(super) command: AnyCommand,
+    pub(super) command: Command,
 }
 
 /// Options of all commands that one line may add to those of the session. The others are about the
@@ -105,28 +106,34 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
                 Ok(Entered::Quit) => return Ok(()),
                 Ok(Entered::Line(parsed)) => {
                     use Command as C;
-                    // A frame may be that of AUTH.
-                    if !typed.starts_with(' ')
-                        && !matches!(parsed.command.released(), Some(C::Frame(_)))
-                    {
+                    if !typed.starts_with(' ') && !may_have_value(&parsed.command) {
                         saved.add(line);
                     }
                     let only_reads = matches!(
-                        parsed.command.released(),
-                        Some(
-                            C::Watch(_)
-                                | C::Monitor(_)
-                                | C::Top(_)
-                                | C::Scan(_)
-                                | C::Keys(_)
-                                | C::Export(_)
-                                | C::Backup(_)
-                        )
+                        parsed.command,
+                        C::Watch(_)
+                            | C::Monitor(_)
+                            | C::Top(_)
+                            | C::Scan(_)
+                            | C::Keys(_)
+                            | C::Export(_)
+                            | C::Backup(_)
                     );
                     run(line, only_reads)?;
                 }
             }
         }
+    }
+}
+
+/// Whether the arguments may contain a value, which the history's file must not get.
+fn may_have_value(command: &Command) -> bool {
+    match command {
+        Command::Put(put) => put.value.is_some(),
+        Command::Elect(elect) => elect.value.is_some(),
+        Command::Lock(lock) => !lock.holding.command.is_empty(),
+        Command::Table(Table::Put(_) | Table::Set(_)) | Command::Frame(_) => true,
+        _ => false,
     }
 }
 
@@ -154,7 +161,7 @@ impl Line {
         session.global.exactly_once |= self.flags.exactly_once;
         session.global.explain |= self.flags.explain;
         session.out.json |= self.flags.json;
-        let result = run_any(session, &self.command);
+        let result = dispatch::run(session, &self.command);
         let result = result.map_err(|failure| (Box::new(failure), session.out));
         session.global.exactly_once = global.exactly_once;
         session.global.explain = global.explain;
@@ -203,7 +210,8 @@ pub(crate) fn parse(line: &[u8]) -> Result<Entered, String> {
             _ => crate::text::bytes::show(&token.bytes, false),
         });
     }
-    match Line::try_parse_from(words) {
+    let matches = Backslashes::for_prompt(Line::command()).try_get_matches_from(words);
+    match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
         Ok(line) => Ok(Entered::Line(Box::new(line))),
         Err(e) if !e.use_stderr() => Ok(Entered::Help(e.to_string())),
         Err(e) => Err(words::open_quote(&tokens).unwrap_or_else(|| habits::advise(e).to_string())),
@@ -216,11 +224,6 @@ mod tests {
     use std::path::PathBuf;
 
     fn command(line: &str) -> Command {
-        let AnyCommand::Released(command, _) = any_command(line) else { panic!("{line}") };
-        *command
-    }
-
-    fn any_command(line: &str) -> AnyCommand {
         match parse(line.as_bytes()) {
             Ok(Entered::Line(line)) => line.command,
             Ok(_) => panic!("{line}: no command"),
@@ -267,7 +270,7 @@ mod tests {
         let lines: Vec<&str> = examples.filter(|line| !is_shells(line)).collect();
         assert!(lines.len() >= 30, "{lines:?}");
         for line in lines {
-            any_command(&format!("beachctl {line}"));
+            command(&format!("beachctl {line}"));
         }
     }
 

@@ -13,6 +13,7 @@ use crate::cluster::session::Session;
 use crate::text::output::Failure;
 use crate::text::text_lines::TextLines;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use beachdb_base::text_reader::Decoding;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,8 @@ const MAX_LINE_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1024;
 
 /// Reads and runs lines until the end of input, `quit`, or `exit`.
 pub fn run(session: &mut Session) -> Result<(), Failure> {
-    let mut lines = TextLines::open(Path::new("-"), MAX_LINE_BYTES)?;
+    let mut lines = TextLines::open(Path::new("-"), Decoding::UTF_8, MAX_LINE_BYTES)?
+        .with_advice("save the script in the encoding UTF-8, and write binary data with escapes");
     let mut line = Vec::new();
     let mut is_empty = true;
     let mut missing = None;
@@ -52,17 +54,17 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
                 continue;
             }
         };
-        if entered.command.released().is_some_and(reads_stdin) {
+        if reads_stdin(&entered.command) {
             return Err(refused("the script itself is stdin: name a file".into()));
         }
         let result = entered.run(session).map_err(|(failure, out)| (*failure, out));
         // The answer may be waited for.
         let flushed = std::io::stdout().flush().map_err(|e| (Failure::from(e), session.out));
-        match (result.and(flushed), entered.command.released()) {
+        match (result.and(flushed), &entered.command) {
             (Ok(()), _) => {}
             (
                 Err((failure @ Failure::Silent, _)),
-                Some(Command::Get(_) | Command::Mget(_) | Command::Table(Table::Get(_))),
+                Command::Get(_) | Command::Mget(_) | Command::Table(Table::Get(_)),
             ) => {
                 missing = missing.or(Some(failure));
             }
@@ -77,9 +79,6 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
     if is_empty {
         let why = "no command was given, as an argument or on stdin; see beachctl --help";
         return Err(Failure::Usage(why.into()));
-    }
-    if let Some(remark) = lines.encoding_remark() {
-        eprintln!("beachctl: {remark}");
     }
     missing.map_or(Ok(()), Err)
 }

@@ -4,9 +4,10 @@
 //! - A column is converted only if every cell of it can be. Otherwise all of its cells are stored
 //!   as text, unchanged.
 //! - No digit is lost: `007` is text, and `1.10` keeps its zero.
-//! - `1,234` is ambiguous. `--decimal`, the file's other numbers, or the separator must determine
-//!   the mark; otherwise the file is refused.
+//! - `1,234` may be a number with either mark, or a list. If neither `--decimal` nor the file
+//!   decides this, the file is refused.
 
+use super::csv::Cell;
 use crate::bulk::remarks::{Remarks, excerpt};
 use crate::cli::table_args::Decimal;
 use std::borrow::Cow;
@@ -23,12 +24,16 @@ pub enum ColumnType {
     Text,
     Boolean,
     Number(Decimal),
+    /// Each cell shows [its own type](super::csv).
+    Typed,
 }
 
 impl ColumnType {
     /// Appends the value of a cell as JSON; `None` if the cell is not of this type.
-    pub fn write(self, cell: &str, json: &mut Vec<u8>) -> Option<()> {
+    pub fn write(self, whole: &Cell, json: &mut Vec<u8>) -> Option<()> {
+        let cell = whole.text;
         match self {
+            Self::Typed => whole.write_typed(json),
             Self::Text => serde_json::to_writer(json, cell).expect("every text has a JSON form"),
             Self::Boolean => json.extend_from_slice(boolean(cell)?.as_bytes()),
             Self::Number(decimal) => json.extend_from_slice(number(cell, decimal)?.as_bytes()),
@@ -42,8 +47,14 @@ impl ColumnType {
             Self::Text => "text",
             Self::Boolean => "boolean",
             Self::Number(_) => "number",
+            Self::Typed => "any type",
         }
     }
+}
+
+/// Whether a column with this text might become numbers or booleans.
+pub fn is_convertible(text: &str) -> bool {
+    boolean(text).is_some() || DECIMALS.iter().any(|decimal| number(text, *decimal).is_some())
 }
 
 /// A boolean as JSON.
@@ -146,6 +157,22 @@ pub struct Evidence {
     /// As numbers with a decimal point, and with a comma.
     number_changes: [Changes; 2],
     boolean_changes: Changes,
+    /// The marks that the numbers use if the decimal mark is a point, and if it is a comma.
+    marks: [Marks; 2],
+    /// A cell has quotes that no writer needs.
+    pub has_needless_quotes: bool,
+    /// A cell is `""`.
+    pub has_empty_text: bool,
+}
+
+/// How the numbers of a column use points and commas.
+#[derive(Clone, Default)]
+struct Marks {
+    /// The first number with a mark between thousands, and the first one with a fraction.
+    grouped: Option<Example>,
+    fraction: Option<Example>,
+    /// A number has both, so it is no list.
+    has_both: bool,
 }
 
 impl Evidence {
@@ -163,6 +190,18 @@ impl Evidence {
         for (first, _) in self.not_number.iter_mut().zip(&readings).filter(|(_, n)| n.is_none()) {
             first.get_or_insert_with(example);
         }
+        for (at, [mark, group_mark]) in [['.', ','], [',', '.']].into_iter().enumerate() {
+            let (marks, is_number) = (&mut self.marks[at], readings[at].is_some());
+            let [has_fraction, has_groups] =
+                [mark, group_mark].map(|it| is_number && cell.contains(it));
+            marks.has_both |= has_fraction && has_groups;
+            if has_groups {
+                marks.grouped.get_or_insert_with(example);
+            }
+            if has_fraction {
+                marks.fraction.get_or_insert_with(example);
+            }
+        }
         match readings {
             [None, None] => drop(self.not_any_number.get_or_insert_with(example)),
             [Some(point), Some(comma)] if point != comma => {
@@ -174,31 +213,30 @@ impl Evidence {
 
     /// Whether the column has no values.
     pub const fn is_empty(&self) -> bool {
-        self.cells == 0
+        self.cells == 0 && !self.has_empty_text
     }
 
-    /// Reports the cells that a type changes, and returns whether there are any.
+    /// Reports the cells that a type changes.
     pub fn note_changes(
         &self,
         column_type: ColumnType,
         at: usize,
         name: &str,
         remarks: &mut Remarks,
-    ) -> bool {
+    ) {
         let (changes, advice) = match column_type {
-            ColumnType::Text => return false,
+            ColumnType::Text | ColumnType::Typed => return,
             ColumnType::Boolean => (&self.boolean_changes, "to keep the text, use --text"),
             ColumnType::Number(decimal) => (
                 &self.number_changes[decimal as usize],
                 "if that is wrong, use --text or --decimal",
             ),
         };
-        let Some(((line, cell), value)) = &changes.first else { return false };
+        let Some(((line, cell), value)) = &changes.first else { return };
         remarks.add_many(advice, at, changes.count, || {
             let type_name = column_type.name();
             format!("column {name:?}: {cell} in line {line} is stored as the {type_name} {value}")
         });
-        true
     }
 
     fn allows(&self, decimal: Decimal) -> bool {
@@ -206,9 +244,14 @@ impl Evidence {
     }
 
     /// The mark with which all cells are numbers, if there is exactly one.
-    pub fn decimal(&self) -> Option<Decimal> {
+    fn decimal(&self) -> Option<Decimal> {
         let allowed = DECIMALS.map(|decimal| self.allows(decimal));
         (allowed[0] != allowed[1]).then_some(DECIMALS[usize::from(allowed[1])])
+    }
+
+    /// The decimal mark that this column proves for its file. Only a fraction does that.
+    pub fn shown_decimal(&self) -> Option<Decimal> {
+        self.decimal().filter(|mark| self.marks[*mark as usize].fraction.is_some())
     }
 
     /// The column's type. `given` is the mark of `--decimal`, and `of_file` the one that the other
@@ -219,6 +262,9 @@ impl Evidence {
         of_file: Option<Decimal>,
         separator: char,
     ) -> Result<ColumnType, Example> {
+        if self.cells == 0 {
+            return Ok(ColumnType::Text);
+        }
         if self.booleans == self.cells {
             return Ok(ColumnType::Boolean);
         }
@@ -229,13 +275,21 @@ impl Evidence {
             (None, Some(example)) if self.allows(Decimal::Point) => return Err(example.clone()),
             (None, _) => Decimal::Point,
         };
-        Ok(if self.allows(decimal) { ColumnType::Number(decimal) } else { ColumnType::Text })
-    }
+        if !self.allows(decimal) {
+            return Ok(ColumnType::Text);
+        }
 
-    /// A cell such as `1.234` in a column that does not prove its mark itself. A file with commas
-    /// between its cells leaves no doubt.
-    pub fn doubt(&self, separator: char) -> Option<&Example> {
-        self.ambiguous.as_ref().filter(|_| self.decimal().is_none() && separator != ',')
+        // Spreadsheets that use decimal commas put semicolons between their cells.
+        let is_european = decimal == Decimal::Comma && separator == ';';
+        let Marks { grouped, fraction, has_both } = &self.marks[decimal as usize];
+        let doubt = match (grouped, fraction) {
+            _ if given.is_some() || *has_both => None,
+            // `443,993` may be a list, and `1.100.200` a version.
+            (Some(cell), None) if !is_european || of_file != Some(decimal) => Some(cell),
+            (_, Some(cell)) if decimal == Decimal::Comma && !is_european => Some(cell),
+            _ => None,
+        };
+        doubt.cloned().map_or(Ok(ColumnType::Number(decimal)), Err)
     }
 
     /// The cell that makes a column text, although at least half of its cells are numbers.

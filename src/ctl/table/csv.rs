@@ -5,8 +5,13 @@
 //!
 //! A spreadsheet runs a cell that begins with `=`, `+`, `-`, or `@` as a formula. The writer puts
 //! an apostrophe before such text, and the reader removes it.
+//!
+//! Needless quotes mark a column as text. That does not suffice for a column with several types,
+//! with objects, or with text such as `1,5`. The writer puts needless quotes around the name of
+//! such a *typed* column, and around each of its texts.
 
-use crate::bulk::record::{Dialect, Field, Record};
+use crate::bulk::record::{Dialect, Field, Quoting, Record};
+use serde_json::value::RawValue;
 use std::borrow::Cow;
 
 /// Most cells of a record, as in Excel.
@@ -25,6 +30,36 @@ pub struct Cell<'a> {
     pub is_quoted: bool,
 }
 
+impl Cell<'_> {
+    /// Whether no writer would need its quotes. Some writers quote commas under any separator.
+    pub fn has_needless_quotes(&self, separator: char) -> bool {
+        self.is_quoted
+            && !self.written.contains([separator, ',', '"', '\n', '\r'])
+            && self.written.trim_matches(' ').len() == self.written.len()
+    }
+
+    /// Appends its value as JSON, in a typed column.
+    pub fn write_typed(&self, json: &mut Vec<u8>) {
+        let is_value = match self.is_quoted {
+            true => is_container(self.text),
+            false => serde_json::from_str::<&RawValue>(self.text).is_ok(),
+        };
+        if is_value {
+            return json.extend_from_slice(self.text.as_bytes());
+        }
+        let unguarded = self.text.strip_prefix('\'').filter(|rest| looks_like_container(rest));
+        serde_json::to_writer(json, unguarded.unwrap_or(self.text)).expect("text has a JSON form");
+    }
+}
+
+fn is_container(text: &str) -> bool {
+    text.starts_with(['{', '[']) && serde_json::from_str::<&RawValue>(text).is_ok()
+}
+
+fn looks_like_container(text: &str) -> bool {
+    is_container(text.trim_start_matches('\''))
+}
+
 impl AsRef<str> for Cell<'_> {
     fn as_ref(&self) -> &str {
         self.text
@@ -32,7 +67,7 @@ impl AsRef<str> for Cell<'_> {
 }
 
 /// An empty record for the lines of a CSV file.
-pub const fn record(separator: char, has_quotes: bool) -> Record {
+pub fn record(separator: char, has_quotes: bool) -> Record {
     Record::new(Dialect { separator, has_quotes, skips_spaces: true, max_fields: MAX_CELLS + 1 })
 }
 
@@ -45,29 +80,27 @@ pub fn cells(record: &Record) -> Result<Vec<Cell<'_>>, String> {
     if count > MAX_CELLS {
         return Err(format!("the row has more than {MAX_CELLS} cells"));
     }
+    if record.ends_early() {
+        return Err("the file has different kinds of line ends; save it with one kind".into());
+    }
     let all = str::from_utf8(record.text()).expect("the lines of the record were text");
     let is_line_end = |byte| matches!(byte, b'\r' | b'\n');
     let has_line_end = all.bytes().fold(false, |found, byte| found | is_line_end(byte));
     let mut cells = Vec::with_capacity(count);
-    for Field { start, quoted_end, end } in record.fields().iter().copied() {
-        let unquoted = &all[quoted_end.unwrap_or(start)..end];
-        let plain = unquoted.trim_matches(' ');
-        if quoted_end.is_some() && !plain.is_empty() {
+    for Field { start, end, quoting } in record.fields().iter().copied() {
+        if quoting == Quoting::Broken {
             return Err(format!(
                 "cell {} continues after its closing quote; a quote within quotes is written as \"\", and {KEEP_QUOTES}",
                 cells.len() + 1
             ));
         }
-        if has_line_end && plain.bytes().any(is_line_end) {
+        let (written, is_quoted) = (&all[start..end], quoting == Quoting::Quoted);
+        if has_line_end && !is_quoted && written.bytes().any(is_line_end) {
             let why = "the file has different kinds of line ends; save it again with one kind";
             return Err(why.into());
         }
-        let quoted = quoted_end.map(|quoted_end| &all[start..quoted_end]);
-        cells.push(Cell {
-            text: without_guard(quoted.unwrap_or(plain)),
-            written: quoted.unwrap_or(unquoted),
-            is_quoted: quoted.is_some(),
-        });
+        let text = without_guard(if is_quoted { written } else { written.trim_matches(' ') });
+        cells.push(Cell { text, written, is_quoted });
     }
     Ok(cells)
 }
@@ -84,13 +117,20 @@ fn without_guard(text: &str) -> &str {
 
 /// Text as a cell of comma-separated values.
 pub fn text_cell(text: &str) -> Cow<'_, str> {
-    let guard = if needs_guard(text) { "'" } else { "" };
     // A spreadsheet may be set to other separators.
     let needs_quotes = text.is_empty()
         || text.contains([',', ';', '\t', '"', '\n', '\r'])
         || text.trim_matches(' ').len() < text.len();
-    match needs_quotes || !guard.is_empty() {
-        true => format!("\"{guard}{}\"", text.replace('"', "\"\"")).into(),
-        false => text.into(),
-    }
+    if needs_quotes || needs_guard(text) { quoted_cell(text).into() } else { text.into() }
+}
+
+/// Text as a cell in quotes.
+pub fn quoted_cell(text: &str) -> String {
+    let guard = if needs_guard(text) { "'" } else { "" };
+    format!("\"{guard}{}\"", text.replace('"', "\"\""))
+}
+
+/// Text as a cell of a typed column.
+pub fn typed_text_cell(text: &str) -> String {
+    if looks_like_container(text) { quoted_cell(&format!("'{text}")) } else { quoted_cell(text) }
 }

@@ -1,11 +1,11 @@
 //! What each kind of file provides to `table load`: its rows, and the result of its check.
 
 use super::input::Lines;
-use super::{parts, print};
+use super::print;
 use crate::bulk::remarks::Remarks;
 use crate::bulk::repeats::RepeatedKeys;
 use beachdb_base::limits::MAX_VALUE_BYTES;
-use beachdb_client::table::{Part, Row, Table, TableError};
+use beachdb_client::table::{Row, Table, TableError};
 
 /// Rows that a dry run prints.
 const SAMPLE_ROWS: u64 = 5;
@@ -38,21 +38,31 @@ pub trait Format {
 }
 
 /// What the check of any kind of file has found so far.
-#[derive(Clone, Default)]
 pub struct Summary {
     rows: u64,
-    keys: RepeatedKeys,
+    keys: Option<RepeatedKeys>,
     /// What the user may not expect.
     pub remarks: Remarks,
 }
 
 impl Summary {
+    /// With `keeps_last`, rows may have the same key.
+    pub fn new(keeps_last: bool) -> Self {
+        Self { rows: 0, keys: RepeatedKeys::unless(keeps_last), remarks: Remarks::default() }
+    }
+
     /// Counts a valid row, and returns whether it belongs to the sample.
-    pub fn add(&mut self, line: u64, encoded_key: &[u8], key: &[Part]) -> bool {
-        let shown = || key.iter().map(parts::shown).collect::<Vec<_>>().join(" ");
-        self.keys.add(line, encoded_key, &mut self.remarks, shown);
+    pub fn add(&mut self, line: u64, encoded_key: &[u8], content: &[u8]) -> Result<bool, String> {
+        if let Some(keys) = &mut self.keys {
+            keys.add(line, encoded_key, content)?;
+        }
         self.rows += 1;
-        self.rows <= SAMPLE_ROWS
+        Ok(self.rows <= SAMPLE_ROWS)
+    }
+
+    /// Fails if a row of the file `name` would replace another one.
+    pub fn check_keys(&mut self, name: &str) -> Result<(), String> {
+        self.keys.take().map_or(Ok(()), |keys| keys.check(name))
     }
 
     /// The number of valid rows.

@@ -5,7 +5,8 @@
 
 use super::cells;
 use super::csv::{self, Cell};
-use super::input::Input;
+use super::input::Lines;
+use crate::bulk::input::Input;
 use crate::bulk::remarks::{Remarks, excerpt};
 use crate::cli::table_args::{Csv, HEAD_LINES, Quotes};
 use beachdb_client::table::Table;
@@ -13,8 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
-/// Databases and shell tools write these separators, and no quotes around cells.
-const SEPARATORS_WITHOUT_QUOTES: [char; 2] = ['\t', '|'];
+
 /// The header begins within so many bytes.
 const HEAD_BYTES: usize = 1 << 20;
 /// The name in `--columns` of a column that is not loaded.
@@ -25,8 +25,10 @@ const SKIPPED: &str = "-";
 pub struct Layout {
     /// The character between cells.
     pub separator: char,
-    /// What a quote means; `None` if the rows must show it.
-    pub quotes: Option<Quotes>,
+    /// For each column, whether its name marks it as [typed](super::csv).
+    pub typed: Vec<bool>,
+    /// The header has a name without quotes.
+    pub has_plain_name: bool,
     /// The line and the cells of the header, if the file has one.
     header: Option<(usize, Vec<String>)>,
     /// The lines before this one are the title and the header.
@@ -46,9 +48,10 @@ struct Candidate {
     line: usize,
     end: usize,
     separator: char,
-    /// `None` if no cell begins with a quote.
-    quotes: Option<Quotes>,
     cells: Vec<String>,
+    /// For each cell, whether it has needless quotes.
+    marked: Vec<bool>,
+    has_plain_cell: bool,
 }
 
 /// The first lines of a file.
@@ -66,6 +69,10 @@ impl Layout {
             return Err(format!("{} is empty", input.name));
         };
         let lines = match args.header_line {
+            Some(0) if args.columns.is_empty() => {
+                return Err("--header-line 0 needs --columns, which names the columns".into());
+            }
+            Some(0) => first..first + 1,
             Some(line) if line as usize > head.lines.len() => {
                 return Err(format!("{} has no header in line {line}", input.name));
             }
@@ -125,36 +132,27 @@ impl Layout {
 }
 
 impl Head<'_> {
-    /// The record that begins in a line, with each separator and each meaning of quotes.
+    /// The record that begins in a line, with each separator.
     fn candidates(&self, line: usize) -> Vec<Candidate> {
-        let mut candidates = Vec::new();
-        for separator in self.args.separator.map_or(SEPARATORS.to_vec(), |given| vec![given]) {
-            let quotes = self.quotes(separator);
-            candidates.extend(self.record(line, separator, quotes.unwrap_or(Quotes::Remove)));
-            if quotes.is_none() && self.lines[line].contains('"') {
-                candidates.extend(self.record(line, separator, Quotes::Keep));
-            }
-        }
-        candidates
+        let separators = self.args.separator.map_or(SEPARATORS.to_vec(), |given| vec![given]);
+        separators.into_iter().filter_map(|separator| self.record(line, separator)).collect()
     }
 
-    /// What a quote means in every file with this separator.
-    fn quotes(&self, separator: char) -> Option<Quotes> {
-        let is_always_quoted = !SEPARATORS_WITHOUT_QUOTES.contains(&separator);
-        self.args.quotes.or(is_always_quoted.then_some(Quotes::Remove))
-    }
-
-    fn record(&self, line: usize, separator: char, quotes: Quotes) -> Option<Candidate> {
-        let mut record = csv::record(separator, quotes == Quotes::Remove);
+    fn record(&self, line: usize, separator: char) -> Option<Candidate> {
+        let mut record = csv::record(separator, self.args.quotes != Some(Quotes::Keep));
         let more_lines = self.lines.get(line..)?.iter().position(|text| {
             record.add_line(text.as_bytes());
             !record.is_open()
         })?;
         let cells = csv::cells(&record).ok()?;
-        let has_quotes = cells.iter().any(|cell| cell.is_quoted || cell.text.starts_with('"'));
-        let quotes = has_quotes.then_some(quotes);
-        let cells = cells.iter().map(|cell| cell.text.to_owned()).collect();
-        Some(Candidate { line, end: line + more_lines + 1, separator, quotes, cells })
+        Some(Candidate {
+            line,
+            end: line + more_lines + 1,
+            separator,
+            marked: cells.iter().map(|cell| cell.has_needless_quotes(separator)).collect(),
+            has_plain_cell: cells.iter().any(|cell| !cell.is_quoted && !cell.text.is_empty()),
+            cells: cells.iter().map(|cell| cell.text.to_owned()).collect(),
+        })
     }
 
     /// `records` are sorted by their lines. `first` is the first line that is not blank.
@@ -216,6 +214,12 @@ impl Head<'_> {
         }
         let mut layout = self.layout(header, true, &header.cells)?;
         if let Some(line) = doubt {
+            if !self.is_key(&header.cells[0]) {
+                let one = header.line + 1;
+                return Err(format!(
+                    "both line {one} and line {line} could be the header; use --header-line"
+                ));
+            }
             layout.remarks.push(format!(
                 "line {line} also names the key, and is loaded as a row; if it is the header, use --header-line {line}"
             ));
@@ -262,14 +266,15 @@ impl Head<'_> {
         }
         let is_named = |(name, cell): (&String, &String)| name == SKIPPED || same_name(name, cell);
         let has_names = columns.iter().zip(&row.cells).all(is_named);
-        let mut layout = self.layout(row, has_names || header_line.is_some(), columns)?;
-        if has_names && header_line.is_none() {
-            let line = row.line + 1;
-            let text = excerpt(&self.lines[row.line]);
-            let remark = format!("line {line}, {text}, has the names of --columns");
-            layout.remarks.push(format!("{remark}; it is skipped as the header"));
+        // One name proves little: `ID,Idaho` may be a row.
+        let compared = columns.iter().filter(|name| *name != SKIPPED).count();
+        if has_names && header_line.is_none() && compared < 2 {
+            let (line, text) = (row.line + 1, excerpt(&self.lines[row.line]));
+            return Err(format!(
+                "line {line}, {text}, may be a header or a row; use --header-line {line} or --header-line 0"
+            ));
         }
-        Ok(layout)
+        self.layout(row, header_line.map_or(has_names, |line| line > 0), columns)
     }
 
     /// The layout of a file whose header, or whose first row, is `top`.
@@ -283,9 +288,14 @@ impl Head<'_> {
                 format!("the lines above line {header} are skipped, such as {line}")
             });
         }
+        // Many writers put quotes around all names, so that marks nothing.
+        let mut names_and_marks = top.cells.iter().zip(&top.marked);
+        let has_marks =
+            is_header && names_and_marks.any(|(name, marked)| self.is_key(name) && !marked);
         Ok(Layout {
             separator: top.separator,
-            quotes: self.quotes(top.separator).or(top.quotes.filter(|_| is_header)),
+            typed: if has_marks { top.marked.clone() } else { Vec::new() },
+            has_plain_name: is_header && top.has_plain_cell,
             header: is_header.then(|| (top.line + 1, top.cells.clone())),
             first_row_line: 1 + if is_header { top.end } else { top.line } as u64,
             names: self.column_names(names)?,
@@ -323,7 +333,7 @@ impl Head<'_> {
 }
 
 fn first_lines(input: &Input) -> Result<Vec<String>, String> {
-    let mut lines = input.lines()?;
+    let mut lines = Lines::of(input)?;
     let mut head = Vec::new();
     let mut bytes = 0;
     while head.len() < HEAD_LINES && bytes < HEAD_BYTES && lines.advance()? {
@@ -344,9 +354,7 @@ fn is_in_a_cell(header: &Candidate, rival: &Candidate, records: &[Candidate]) ->
     let columns = width(&header.cells);
     let is_list = rival.separator != header.separator && columns > 1;
     records.iter().filter(|row| row.separator == header.separator).any(|row| {
-        let is_quoted = row.quotes == Some(Quotes::Remove)
-            && (header.line..rival.line).contains(&row.line)
-            && row.end > rival.line;
+        let is_quoted = (header.line..rival.line).contains(&row.line) && row.end > rival.line;
         let is_complete = row.cells.len() >= columns && fits(header, row);
         is_quoted || is_list && row.line == rival.line && is_complete
     })

@@ -1,18 +1,19 @@
 //! table load: checks every row of a file, and then writes them as `load` does.
 //!
 //! Invariants:
-//! - The file is read twice, apart from its first lines. The first reading finds the encoding, the
-//!   types, the errors, and the remarks. The second one only encodes and sends the rows.
+//! - The file is read twice, apart from its first lines. The first reading finds the types, the
+//!   errors, and the remarks. The second one only encodes and sends the rows.
 //! - Nothing is written if any row is invalid, unless the file changes between the two readings.
 
-use super::format::{Checked, FileRow, Format};
-use super::grid::{Grid, Style};
-use super::input::{Input, Lines};
+use super::format::{Checked, FileRow, Format, Summary};
+use super::grid::{Grid, Kinds, Style};
+use super::input::Lines;
 use super::layout::Layout;
 use super::visible::{visible, visible_json};
 use super::{ndjson, survey};
 use crate::bulk::chunks::Source;
-use crate::bulk::load::Mode;
+use crate::bulk::input::Input;
+use crate::bulk::load::{Mode, refused};
 use crate::bulk::progress::Progress;
 use crate::bulk::remarks::{self};
 use crate::cli::table_args::{Csv, Load};
@@ -27,18 +28,15 @@ use std::io::{self, Write};
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     crate::bulk::load::check_usage(session, &args.sending, Mode::Load)?;
     let table = Table::open(session.regions()?, &args.name)?;
-    let refused = |why: String| Failure::Failed(format!("{why}; nothing was written"));
-    let input = Input::open(&args.file, args.encoding).map_err(refused)?;
+    let input = Input::open(&args.file, args.encoded.decoding(false)).map_err(refused)?;
     let checked = check(&input, &table, args).map_err(refused)?;
-    remarks::print(&checked.summary.remarks.lines(true));
+    remarks::print(&checked.summary.remarks.lines());
     if args.dry_run {
         return print_dry_run(&checked, &table, session.out.json);
     }
-    let lines = input.lines().map_err(refused)?;
-    // The remembered keys are no longer needed.
-    drop(checked.summary);
+    let lines = Lines::of(&input).map_err(refused)?;
     let mut puts = Puts { format: checked.format, lines, last: FileRow::default() };
-    crate::bulk::load::send(session, &mut puts, Some(input.bytes), &args.sending, Mode::Load)
+    crate::bulk::load::send(session, &mut puts, input.bytes, &args.sending, Mode::Load)
 }
 
 /// The rows of a file as puts.
@@ -61,10 +59,6 @@ impl Source for Puts<'_> {
     fn row_end(&self) -> (u64, u64) {
         (self.lines.lines.number(), self.lines.lines.position())
     }
-
-    fn remarks(&self) -> Vec<String> {
-        Vec::new()
-    }
 }
 
 /// Recognizes the file, and reads all of it once.
@@ -72,14 +66,16 @@ pub fn check<'a>(input: &Input, table: &'a Table, args: &'a Load) -> Result<Chec
     let is_json = args.ndjson || args.csv == Csv::default() && ndjson::is_json(input)?;
     let layout = (!is_json).then(|| Layout::find(input, table, &args.csv)).transpose()?;
     let mut progress = Progress::new("checked", Some(input.bytes));
-    let mut lines = input.lines()?;
+    let (mut lines, summary) = (Lines::of(input)?, Summary::new(args.keep_last));
     let mut checked = match layout {
-        Some(layout) => survey::check(&mut lines, layout, table, &args.csv, &mut progress)?,
-        None => ndjson::check(&mut lines, table, &mut progress)?,
+        Some(layout) => {
+            survey::check(&mut lines, layout, table, &args.csv, summary, &mut progress)?
+        }
+        None => ndjson::check(&mut lines, table, summary, &mut progress)?,
     };
-    let no_rows = (checked.summary.rows() == 0).then(|| "the file has no rows".to_owned());
-    for remark in lines.encoding_remark().into_iter().chain(no_rows) {
-        checked.summary.remarks.push(remark);
+    checked.summary.check_keys(&input.name)?;
+    if checked.summary.rows() == 0 {
+        checked.summary.remarks.push("the file has no rows".to_owned());
     }
     Ok(checked)
 }
@@ -107,7 +103,7 @@ fn print_dry_run(checked: &Checked<'_>, table: &Table, is_json: bool) -> Result<
     }
     writeln!(out, "first rows:")?;
     let names: Vec<String> = columns.into_iter().map(|(name, _)| name).collect();
-    let mut grid = Grid::new(Style::Aligned, &names);
+    let mut grid = Grid::new(Style::Aligned, &names, &Kinds::default());
     sample.iter().for_each(|row| grid.measure(row));
     grid.write_header(&mut out)?;
     sample.iter().try_for_each(|row| grid.write_row(&mut out, row))?;

@@ -22,22 +22,20 @@ mod survey;
 mod tests;
 mod visible;
 
-pub use crate::cli::table_args as args;
-
+use crate::cli::table_args as args;
 use crate::cluster::session::Session;
 use crate::keys::outcome::{expected, explain_condition, report_written};
-use crate::text::bytes::read_all;
+use crate::text::bytes::read_text;
 use crate::text::output::Failure;
 use args::Table as Command;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_VALUE_BYTES;
-use beachdb_base::text_reader::TextReader;
 use beachdb_client::table::{Part, Row, Table, TableError, Writer};
 use beachdb_client::{ClientError, Written};
 use parts::json_string;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::Path;
 use visible::{visible, visible_failure, visible_json};
 
@@ -172,11 +170,8 @@ fn put(session: &mut Session, args: &args::Put) -> Result<(), Failure> {
 }
 
 fn read_row(file: &Path) -> Result<Row, Failure> {
-    let bytes = read_all(file, MAX_VALUE_BYTES)?;
-    let mut json = Vec::new();
-    let in_file = |why: String| Failure::Failed(format!("{}: {why}", file.display()));
-    TextReader::new(&bytes[..]).read_to_end(&mut json).map_err(|e| in_file(e.to_string()))?;
-    Row::parse(&json).map_err(|e| in_file(e.to_string()))
+    let json = read_text(file, MAX_VALUE_BYTES)?;
+    Row::parse(json.as_bytes()).map_err(|e| Failure::Failed(format!("{}: {e}", file.display())))
 }
 
 fn expects(table: &Table, after_key: &str) -> Failure {

@@ -3,12 +3,13 @@
 //! The parts of the key are members of each object.
 
 use super::format::{Checked, FileRow, Format, Summary};
-use super::input::{Input, Lines};
+use super::input::Lines;
 use super::parts;
 use super::print::ColumnNames;
+use crate::bulk::input::Input;
 use crate::bulk::progress::Progress;
 use crate::bulk::remarks::{Remarks, excerpt};
-use beachdb_client::table::{KeyColumn, Part, Row, Table};
+use beachdb_client::table::{KeyColumn, Row, Table};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -19,7 +20,7 @@ struct Ndjson<'a>(&'a Table);
 /// Whether the file begins like JSON, perhaps after a comment or a Markdown fence. The title of a
 /// CSV file may begin with a bracket.
 pub fn is_json(input: &Input) -> Result<bool, String> {
-    let mut lines = input.lines()?;
+    let mut lines = Lines::of(input)?;
     while lines.advance()? {
         let line = lines.text().trim();
         if !line.is_empty() && !line.starts_with("//") && !line.starts_with("```") {
@@ -34,17 +35,17 @@ pub fn is_json(input: &Input) -> Result<bool, String> {
 pub fn check<'a>(
     lines: &mut Lines,
     table: &'a Table,
+    mut summary: Summary,
     progress: &mut Progress,
 ) -> Result<Checked<'a>, String> {
     let format = Ndjson(table);
-    let mut summary = Summary::default();
     let mut encoded = FileRow::default();
     let mut names = ColumnNames::default();
     let mut sample = Vec::new();
     let mut types: BTreeMap<String, BTreeSet<&'static str>> = BTreeMap::new();
-    while let Some((key, row)) = format.read(lines, &mut encoded, &mut summary.remarks)? {
+    while let Some(row) = format.read(lines, &mut encoded, &mut summary.remarks)? {
         encoded.check_length().map_err(|why| lines.lines.at(&why))?;
-        if summary.add(encoded.line, &encoded.key, &key) {
+        if summary.add(encoded.line, &encoded.key, &encoded.value)? {
             sample.push(encoded.clone());
         }
         if names.add(&row) {
@@ -77,13 +78,13 @@ fn type_name(value: &RawValue) -> &'static str {
 }
 
 impl Ndjson<'_> {
-    /// Reads the next row into `encoded`, and returns its key and its other columns.
+    /// Reads the next row into `encoded`, and returns the columns that are not in its key.
     fn read(
         &self,
         lines: &mut Lines,
         encoded: &mut FileRow,
         remarks: &mut Remarks,
-    ) -> Result<Option<(Vec<Part>, Row)>, String> {
+    ) -> Result<Option<Row>, String> {
         while lines.advance()? {
             if !lines.text().trim().is_empty() {
                 encoded.line = lines.lines.number();
@@ -99,19 +100,19 @@ impl Ndjson<'_> {
         line: &str,
         encoded: &mut FileRow,
         remarks: &mut Remarks,
-    ) -> Result<(Vec<Part>, Row), String> {
+    ) -> Result<Row, String> {
         let mut row: Row =
             serde_json::from_str(line).map_err(|error| not_an_object(line, &error))?;
         let mut key = Vec::new();
         for (at, column) in self.0.key().iter().enumerate() {
             let written = take_part(&mut row, column)?;
             key.push(parts::from_text(column, &written)?);
-            parts::note_change(remarks, encoded.line, column, at, &written, &key[at]);
+            parts::note_change(remarks, encoded.line, column, at, &written, &key[at])?;
         }
         encoded.key = self.0.encode_key(&key).map_err(|e| e.to_string())?;
         encoded.value.clear();
         write!(encoded.value, "{row}").expect("memory accepts every write");
-        Ok((key, row))
+        Ok(row)
     }
 }
 

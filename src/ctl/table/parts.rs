@@ -46,7 +46,8 @@ pub fn to_json(part: &Part) -> Box<RawValue> {
     }
 }
 
-/// Reports a part of a key that is not stored as the file has written it.
+/// Reports a part of a key that is not stored as the file has written it. Fails if its backslashes
+/// may not be meant as escapes.
 pub fn note_change(
     remarks: &mut Remarks,
     line: u64,
@@ -54,19 +55,27 @@ pub fn note_change(
     at: usize,
     written: &str,
     part: &Part,
-) {
-    let advice = match part {
-        Part::Int(_) if !is_plain_int(written) => "to keep the text, use a key of the type text",
-        Part::Bytes(bytes) if written.contains('\\') && show(bytes, false) != written => {
-            "a backslash in a part of the type bytes begins an escape"
+) -> Result<(), String> {
+    match part {
+        Part::Int(_) if !is_plain_int(written) => {}
+        Part::Bytes(_)
+            if written.replace(r"\\", "").split('\\').skip(1).any(|it| !it.starts_with('x')) =>
+        {
+            return Err(format!(
+                "the key's part {:?}: {} is ambiguous, because a backslash in a part of the type \
+                 bytes begins an escape. Write \\\\ for a backslash, and \\xNN for other bytes",
+                column.name,
+                excerpt(written)
+            ));
         }
-        _ => return,
-    };
-    remarks.add(advice, at, || {
+        _ => return Ok(()),
+    }
+    remarks.add("to keep the text, use a key of the type text", at, || {
         let name = &column.name;
         let written = excerpt(written);
         format!("the key's part {name:?}: {written} in line {line} is stored as {}", shown(part))
     });
+    Ok(())
 }
 
 /// Whether an integer is written as it is printed.
@@ -76,7 +85,7 @@ fn is_plain_int(text: &str) -> bool {
 }
 
 /// A part for a message.
-pub fn shown(part: &Part) -> String {
+fn shown(part: &Part) -> String {
     match part {
         Part::Text(text) => excerpt(text),
         Part::Bytes(bytes) => excerpt(&String::from_utf8_lossy(bytes)),

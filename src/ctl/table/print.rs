@@ -3,7 +3,7 @@
 //! Columns are not declared, so a header is known only after the last row. Until then the rows wait
 //! in memory, or in a temporary file.
 
-use super::grid::{Grid, Style};
+use super::grid::{Grid, Kinds, Style};
 use super::parts;
 use super::visible::visible;
 use crate::cli::table_args::Scan;
@@ -129,6 +129,7 @@ fn with_header(
         |e: io::Error| Failure::Failed(format!("cannot use a temporary file in TMPDIR: {e}"));
     let mut spool = BufWriter::new(tempfile::spooled_tempfile(SPOOL_MEMORY_BYTES));
     let mut found = ColumnNames::default();
+    let mut kinds = Kinds::default();
     let mut has_rows = false;
     for row in rows {
         let row = row?;
@@ -136,6 +137,9 @@ fn with_header(
         if !found.add(&row) {
             let why = format!("the rows have more than {MAX_COLUMNS} different columns");
             return Err(Failure::Failed(format!("{why}: use --columns or --ndjson")));
+        }
+        if args.csv {
+            kinds.add(table, &row);
         }
         writeln!(spool, "{row}").map_err(no_spool)?;
     }
@@ -160,7 +164,7 @@ fn with_header(
         }
         Ok(())
     };
-    let mut grid = Grid::new(style, names.unwrap_or(&key));
+    let mut grid = Grid::new(style, names.unwrap_or(&key), &kinds);
     if style == Style::Aligned {
         each_row(&mut |row| {
             grid.measure(row);

@@ -7,7 +7,7 @@ use super::input::{Lines, MAX_ROW_BYTES};
 use super::layout::Layout;
 use super::parts;
 use crate::bulk::record::Record;
-use crate::cli::table_args::{Csv, Decimal};
+use crate::cli::table_args::{Csv, Decimal, Quotes, Total};
 use beachdb_client::table::{KeyColumn, Part, PartType, Table};
 use serde_json::Value;
 
@@ -38,7 +38,6 @@ pub struct Column {
 }
 
 /// One reading of a CSV file.
-#[derive(Clone)]
 pub struct Sheet<'a> {
     table: &'a Table,
     args: &'a Csv,
@@ -49,11 +48,13 @@ pub struct Sheet<'a> {
     record: Record,
     /// Where `record` begins.
     first_line: u64,
+    /// Needless quotes mark text, because the file does not quote every cell.
+    pub has_marks: bool,
 }
 
 impl<'a> Sheet<'a> {
     /// A reader that stores all columns as text.
-    pub fn new(layout: Layout, table: &'a Table, args: &'a Csv, has_quotes: bool) -> Self {
+    pub fn new(layout: Layout, table: &'a Table, args: &'a Csv) -> Self {
         let position = |part: &KeyColumn| {
             let at = layout.names.iter().position(|name| name.as_ref() == Some(&part.name));
             at.expect("the layout names each part of the key")
@@ -65,13 +66,9 @@ impl<'a> Sheet<'a> {
             Some(Column { at, name, label, column_type: ColumnType::Text })
         };
         let columns = layout.names.iter().enumerate().filter_map(column).collect();
-        let record = csv::record(layout.separator, has_quotes);
-        Self { table, args, layout, key_cells, columns, record, first_line: 0 }
-    }
-
-    /// The same reader, for a file whose quotes are ordinary characters.
-    pub fn keeping_quotes(&self) -> Self {
-        Self::new(self.layout.clone(), self.table, self.args, false)
+        let record = csv::record(layout.separator, args.quotes != Some(Quotes::Keep));
+        let has_marks = layout.has_plain_name;
+        Self { table, args, layout, key_cells, columns, record, first_line: 0, has_marks }
     }
 
     /// The separator and the header.
@@ -106,6 +103,9 @@ impl<'a> Sheet<'a> {
         }
         let is_above_rows = self.first_line < self.layout.first_row_line;
         self.record.add_line(if is_above_rows { b"" } else { lines.text().as_bytes() });
+        if lines.lines.has_extra_return() {
+            self.record.keep_return();
+        }
     }
 
     /// What the last line has completed.
@@ -118,7 +118,8 @@ impl<'a> Sheet<'a> {
             return Err(format!("the row is too long, or {open}"));
         }
         let cells = csv::cells(&self.record)?;
-        if cells.iter().all(|cell| cell.text.is_empty()) {
+        let is_skipped = self.args.total == Some(Total::Skip) && total_in(&cells).is_some();
+        if is_skipped || cells.iter().all(|cell| cell.text.is_empty()) {
             return Ok(Entry::Nothing);
         }
         if self.layout.repeats_header(&cells)? {
@@ -133,10 +134,15 @@ impl<'a> Sheet<'a> {
         csv::cells(&self.record).map(drop).map_err(|why| (self.first_line, why))
     }
 
-    /// The text of a column in a row; `None` if the row has no value there.
-    pub fn text<'c>(&self, cells: &[Cell<'c>], column: &Column) -> Option<&'c str> {
-        let text = cells.get(column.at)?.text;
-        (!text.is_empty() && self.args.null.iter().all(|null| null != text)).then_some(text)
+    /// The cell of a column in a row; `None` if the row has no value there.
+    pub fn cell<'c>(&self, cells: &[Cell<'c>], column: &Column) -> Option<Cell<'c>> {
+        let cell = *cells.get(column.at)?;
+        let holds_text = matches!(column.column_type, ColumnType::Text | ColumnType::Typed);
+        let is_empty = cell.text.is_empty() && !(cell.is_quoted && self.has_marks && holds_text);
+        if is_empty || self.args.null.iter().any(|null| null == cell.text) {
+            return None;
+        }
+        Some(cell)
     }
 
     /// The key of a row, and its encoding.
@@ -171,12 +177,12 @@ impl<'a> Sheet<'a> {
         json.clear();
         json.push(b'{');
         for column in &self.columns {
-            let Some(text) = self.text(cells, column) else { continue };
+            let Some(cell) = self.cell(cells, column) else { continue };
             if json.len() > 1 {
                 json.extend_from_slice(b", ");
             }
             json.extend_from_slice(column.label.as_bytes());
-            column.column_type.write(text, json).ok_or("the file has changed during the load")?;
+            column.column_type.write(&cell, json).ok_or("the file has changed during the load")?;
         }
         json.push(b'}');
         Ok(())
@@ -186,6 +192,14 @@ impl<'a> Sheet<'a> {
     pub fn framing_bytes(&self) -> usize {
         2 + self.columns.iter().map(|column| column.label.len() + r#""", "#.len()).sum::<usize>()
     }
+}
+
+/// The first word of a row that looks like a sum.
+pub fn total_in<'c>(cells: &[Cell<'c>]) -> Option<&'c str> {
+    let first = cells.iter().map(|cell| cell.text).find(|text| !text.is_empty())?;
+    let word = first.trim_end_matches(':').trim();
+    let words = ["total", "totals", "grand total", "sum", "summe", "gesamt"];
+    words.iter().any(|total| word.eq_ignore_ascii_case(total)).then_some(first)
 }
 
 impl Format for Sheet<'_> {

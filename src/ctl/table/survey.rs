@@ -1,26 +1,24 @@
 //! The first reading of a CSV file. It checks each row, chooses the type of each column, and
-//! collects the remarks.
-//!
-//! Spreadsheets put quotes around tab-separated cells, but databases and `cut` write quotes as
-//! ordinary characters. From the first quote on, the survey therefore reads such a file in both
-//! ways. It chooses one reading at the end of the file.
+//! collects the remarks. It refuses a file that has two plausible meanings.
 
 use super::cells::{self, ColumnType, Evidence};
-use super::csv::{self, Cell, KEEP_QUOTES};
+use super::csv::{Cell, KEEP_QUOTES};
 use super::format::{Checked, FileRow, Summary};
 use super::input::Lines;
 use super::layout::{Layout, same_name};
 use super::parts;
-use super::sheet::{BadRow, Entry, Sheet};
+use super::sheet::{BadRow, Entry, Sheet, total_in};
 use crate::bulk::progress::Progress;
-use crate::bulk::record::Record;
 use crate::bulk::remarks::{Remarks, excerpt};
-use crate::cli::table_args::{Csv, Decimal, Quotes};
+use crate::cli::table_args::{Csv, Decimal};
 use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_client::table::{Part, Table};
 
 /// JSON has at most so many bytes for one byte of text.
 const MAX_ESCAPE_BYTES: usize = r"\u0000".len();
+
+/// Databases and shell tools write these separators, and treat quotes as ordinary characters.
+const SEPARATORS_WITHOUT_QUOTES: [char; 2] = ['\t', '|'];
 
 /// Reads the whole file, and checks each row.
 pub fn check<'a>(
@@ -28,76 +26,26 @@ pub fn check<'a>(
     layout: Layout,
     table: &'a Table,
     args: &'a Csv,
+    summary: Summary,
     progress: &mut Progress,
 ) -> Result<Checked<'a>, String> {
     let has = |wanted: &String| layout.names.iter().flatten().any(|name| same_name(name, wanted));
     if let Some(unknown) = args.text.iter().find(|name| !has(name)) {
         return Err(format!("--text: {} has no column {unknown:?}", lines.lines.name()));
     }
-    let quotes = layout.quotes;
-    let sheet = Sheet::new(layout, table, args, quotes != Some(Quotes::Keep));
-    let mut usual = Ok(Survey::new(sheet, args));
-    let mut literal = None;
+    let mut survey = Survey::new(Sheet::new(layout, table, args), args, summary);
     while lines.advance()? {
-        if let (None, None, Ok(usual)) = (quotes, &literal, &usual)
-            && lines.text().contains('"')
-        {
-            literal = Some(Ok(Survey { sheet: usual.sheet.keeping_quotes(), ..usual.clone() }));
-        }
-        for outcome in literal.iter_mut().chain([&mut usual]) {
-            if let Some(bad) = outcome.as_mut().ok().and_then(|survey| survey.add(lines).err()) {
-                *outcome = Err(bad);
-            }
-        }
-        if usual.is_err() && literal.as_ref().is_none_or(Result::is_err) {
-            break;
-        }
+        survey.add(lines).map_err(|(line, why)| lines.lines.at_line(line, &why))?;
         progress.follow(&lines.lines);
     }
-    let chosen = match literal {
-        Some(literal) => choose(usual.and_then(Survey::at_end), literal.and_then(Survey::at_end)),
-        None => usual.and_then(Survey::at_end),
-    };
-    let checked = chosen.and_then(Survey::finish);
-    let mut checked = checked.map_err(|(line, why)| lines.lines.at_line(line, &why))?;
+    let mut checked = survey.finish().map_err(|(line, why)| lines.lines.at_line(line, &why))?;
     if let Some(remark) = lines.lines.cut_remark() {
         checked.summary.remarks.push(remark);
     }
     Ok(checked)
 }
 
-/// Chooses between the reading that removes quotes and the one that keeps them.
-fn choose<'a>(
-    quoted: Result<Survey<'a>, BadRow>,
-    literal: Result<Survey<'a>, BadRow>,
-) -> Result<Survey<'a>, BadRow> {
-    let (quoted, mut literal) = match (quoted, literal) {
-        // The reading that came further is more likely right.
-        (Err(quoted), Err(literal)) if literal.0 > quoted.0 => return Err(literal),
-        (quoted, Err(_)) => return quoted,
-        (quoted, Ok(literal)) => (quoted.ok(), literal),
-    };
-    // Each line is a valid row. A spreadsheet would not have joined such lines, and would have put
-    // quotes around a cell such as `12"`.
-    let is_spreadsheet = |quoted: &Survey| {
-        quoted.summary.rows() >= literal.summary.rows() && !quoted.findings.has_bare_quote
-    };
-    let quoted = quoted.filter(is_spreadsheet);
-    let Some((line, cell)) = literal.findings.leading_quote.take() else { return Ok(literal) };
-    if let Some(mut quoted) = quoted {
-        let remark = format!("the quotes of cells such as {cell} in line {line} are removed");
-        quoted.summary.remarks.push(format!("{remark}; {KEEP_QUOTES}"));
-        return Ok(quoted);
-    }
-    literal.summary.remarks.push(format!(
-        "the quotes of cells such as {cell} in line {line} are stored as text; if they enclose \
-         cells, use --quotes remove"
-    ));
-    Ok(literal)
-}
-
-/// One way to read the file, and what it has found so far.
-#[derive(Clone)]
+/// What the reading has found so far.
 struct Survey<'a> {
     sheet: Sheet<'a>,
     args: &'a Csv,
@@ -105,12 +53,12 @@ struct Survey<'a> {
     short_record_bytes: usize,
     summary: Summary,
     findings: Findings,
-    /// The first records, and their lines.
-    sample: Vec<(Record, u64)>,
+    /// The lines of the first rows, with their cells and whether each one was in quotes.
+    sample: Vec<(u64, Vec<(String, bool)>)>,
 }
 
 /// What the cells of the rows have shown.
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Findings {
     /// One for each of the sheet's columns.
     evidence: Vec<Evidence>,
@@ -119,10 +67,10 @@ struct Findings {
     doubtful_keys: [Option<BadRow>; 2],
     /// A cell that is not in quotes contains one.
     has_bare_quote: bool,
-    /// The first such cell that begins with its quote.
-    leading_quote: Option<(u64, String)>,
-    /// A line of the current record has ended with a carriage return within quotes.
-    has_lost_return: bool,
+    /// The first cell in quotes.
+    quoted: Option<(u64, String)>,
+    /// A cell with text is not in quotes.
+    has_plain_cell: bool,
     /// The cells of the first row.
     count: Option<usize>,
     /// Another row has a different number.
@@ -134,8 +82,7 @@ struct Findings {
 }
 
 impl<'a> Survey<'a> {
-    fn new(sheet: Sheet<'a>, args: &'a Csv) -> Self {
-        let mut summary = Summary::default();
+    fn new(sheet: Sheet<'a>, args: &'a Csv, mut summary: Summary) -> Self {
         summary.remarks = sheet.layout().remarks.clone();
         let evidence = vec![Evidence::default(); sheet.columns().len()];
         Self {
@@ -155,7 +102,6 @@ impl<'a> Survey<'a> {
         let Self { sheet, summary, findings, .. } = self;
         let (record, line) = sheet.record();
         let at = |why: String| (line, why);
-        findings.has_lost_return |= record.is_open() && lines.lines.ends_with_return();
         let cells = match sheet.entry().map_err(at)? {
             Entry::Nothing => return Ok(()),
             Entry::Header => {
@@ -171,37 +117,47 @@ impl<'a> Survey<'a> {
             let mut row = FileRow::default();
             sheet.encode(&cells, &mut row).and_then(|()| row.check_length()).map_err(at)?;
         }
-        if summary.add(line, &encoded_key, &key) {
-            self.sample.push((record.clone(), line));
+        if summary.add(line, &encoded_key, record.text()).map_err(at)? {
+            let cells = cells.iter().map(|cell| (cell.text.to_owned(), cell.is_quoted));
+            self.sample.push((line, cells.collect()));
         }
-        findings.add_key(sheet, &cells, &key, &mut summary.remarks);
+        findings.add_key(sheet, &cells, &key, &mut summary.remarks).map_err(at)?;
         findings.add_cells(sheet, &cells, &mut summary.remarks);
-        findings.add_shape(sheet.layout(), line, &cells, &mut summary.remarks);
-        Ok(())
+        if self.args.quotes.is_none()
+            && SEPARATORS_WITHOUT_QUOTES.contains(&sheet.layout().separator)
+        {
+            findings.check_quotes(sheet.layout(), line, &cells)?;
+        }
+        findings.add_shape(sheet.layout(), line, &cells).map_err(at)
     }
 
     /// Fails if the rows are invalid as a whole.
-    fn at_end(self) -> Result<Self, BadRow> {
+    fn check_end(&mut self) -> Result<(), BadRow> {
         self.sheet.check_end()?;
+        if let (Some((line, first)), None) = (self.findings.total.take(), self.args.total) {
+            let advice = "use --total skip if it is a sum, or --total keep to load it";
+            return Err((line, format!("the last row begins with {first:?}; {advice}")));
+        }
         // An unquoted separator moves the later cells, which is invisible if the last one is empty.
         match self.findings.too_wide.filter(|_| self.findings.is_ragged) {
             Some((line, count)) => Err((line, self.sheet.layout().too_wide(count))),
-            None => Ok(self),
+            None => Ok(()),
         }
     }
 
     fn finish(mut self) -> Result<Checked<'a>, BadRow> {
+        self.check_end()?;
+        self.sheet.has_marks |= self.findings.has_plain_cell;
         self.choose_types()?;
-        let Self { sheet, mut summary, findings, sample, .. } = self;
-        if let Some((line, first)) = findings.total {
-            summary.remarks.push(format!(
-                "the last row, in line {line}, begins with {first:?}; it is loaded like any other row"
-            ));
-        }
-        let encoded = |(record, line): &(Record, u64)| {
+        let Self { sheet, summary, findings, sample, .. } = self;
+        let encoded = |(line, cells): &(u64, Vec<(String, bool)>)| {
+            let cells = cells.iter().map(|(text, is_quoted)| Cell {
+                text,
+                written: text,
+                is_quoted: *is_quoted,
+            });
             let mut row = FileRow { line: *line, ..FileRow::default() };
-            let outcome = csv::cells(record).and_then(|cells| sheet.encode(&cells, &mut row));
-            outcome.map(|()| row).map_err(|why| (*line, why))
+            sheet.encode(&Vec::from_iter(cells), &mut row).map(|()| row).map_err(|why| (*line, why))
         };
         let sample = sample.iter().map(encoded).collect::<Result<_, _>>()?;
         let used = sheet.columns().iter().zip(&findings.evidence).filter(|(_, e)| !e.is_empty());
@@ -215,12 +171,20 @@ impl<'a> Survey<'a> {
     fn choose_types(&mut self) -> Result<(), BadRow> {
         let given = self.args.decimal;
         let separator = self.sheet.layout().separator;
-        let is_open = |index: &usize| {
-            let name = &self.sheet.columns()[*index].name;
-            !self.args.text.iter().any(|text| same_name(text, name))
-        };
-        let open: Vec<usize> = (0..self.sheet.columns().len()).filter(is_open).collect();
-        let mut shown = open.iter().filter_map(|index| self.findings.evidence[*index].decimal());
+        let mut open = Vec::new();
+        for index in 0..self.sheet.columns().len() {
+            let column = &self.sheet.columns()[index];
+            if self.args.text.iter().any(|text| same_name(text, &column.name)) {
+                continue;
+            }
+            if self.sheet.layout().typed.get(column.at) == Some(&true) {
+                self.sheet.set_type(index, ColumnType::Typed);
+            } else if !self.sheet.has_marks || !self.findings.evidence[index].has_needless_quotes {
+                open.push(index);
+            }
+        }
+        let mut shown =
+            open.iter().filter_map(|index| self.findings.evidence[*index].shown_decimal());
         let of_file = shown.next().filter(|first| shown.all(|other| other == *first));
         // In a comma-separated file, `"1,2"` may be a list.
         let of_file = of_file.filter(|mark| *mark == Decimal::Point || separator != ',');
@@ -238,14 +202,7 @@ impl<'a> Survey<'a> {
                         format!("use --decimal point, --decimal comma, or --text {name:?}");
                     (line, format!("{cell} in column {name:?} {AMBIGUOUS}; {advice}"))
                 })?;
-            let has_changes = evidence.note_changes(column_type, column.at, name, remarks);
-            if let (ColumnType::Number(_), None, false) = (column_type, given, has_changes)
-                && let Some((line, cell)) = evidence.doubt(separator)
-            {
-                remarks.push(format!(
-                    "column {name:?} is read with a decimal point; if that is wrong for {cell} in line {line}, use --decimal or --text"
-                ));
-            }
+            evidence.note_changes(column_type, column.at, name, remarks);
             if let (ColumnType::Text, Some((line, cell))) = (column_type, evidence.exception()) {
                 // A cell with digits is a code, such as the postcode 01067, not a missing value.
                 let is_code = cell.contains(|found: char| found.is_ascii_digit());
@@ -261,14 +218,20 @@ impl<'a> Survey<'a> {
 }
 
 const AMBIGUOUS: &str =
-    "is ambiguous, because its mark may be a decimal mark or a thousands separator";
+    "is ambiguous, because its mark may separate a fraction, thousands, or the items of a list";
 
 impl Findings {
-    fn add_key(&mut self, sheet: &Sheet, cells: &[Cell], key: &[Part], remarks: &mut Remarks) {
+    fn add_key(
+        &mut self,
+        sheet: &Sheet,
+        cells: &[Cell],
+        key: &[Part],
+        remarks: &mut Remarks,
+    ) -> Result<(), String> {
         let (_, line) = sheet.record();
         for ((column, at), part) in sheet.key_columns().zip(key) {
             let text = cells[at].text;
-            parts::note_change(remarks, line, column, at, text, part);
+            parts::note_change(remarks, line, column, at, text, part)?;
             if matches!(part, Part::Int(_))
                 && text.contains(['.', ','])
                 && let [Some(point), Some(_)] =
@@ -281,37 +244,24 @@ impl Findings {
                 });
             }
         }
+        Ok(())
     }
 
     fn add_cells(&mut self, sheet: &Sheet, cells: &[Cell], remarks: &mut Remarks) {
-        let (record, line) = sheet.record();
+        let ((_, line), layout) = (sheet.record(), sheet.layout());
         for (column, evidence) in sheet.columns().iter().zip(&mut self.evidence) {
-            if let Some(text) = sheet.text(cells, column) {
-                evidence.add(line, text);
-            }
-            // A writer that puts quotes around only some cells means empty text by `""`.
-            let is_empty_text = |cell: &Cell| cell.is_quoted && cell.text.is_empty();
-            if cells.get(column.at).is_some_and(is_empty_text)
-                && cells.iter().any(|cell| !cell.is_quoted)
-            {
-                remarks.add("only NDJSON can store empty text", column.at, || {
-                    format!("column {:?}: \"\" in line {line} is left out", column.name)
-                });
+            match sheet.cell(cells, column) {
+                Some(cell) if cell.text.is_empty() => evidence.has_empty_text = true,
+                Some(cell) => {
+                    evidence.add(line, cell.text);
+                    evidence.has_needless_quotes |= cell.has_needless_quotes(layout.separator);
+                }
+                None => {}
             }
         }
-        let layout = sheet.layout();
-        let has_quote = record.text().contains(&b'"');
-        let has_lost_return = std::mem::take(&mut self.has_lost_return);
         for (at, (cell, name)) in cells.iter().zip(&layout.names).enumerate() {
-            if has_quote && !cell.is_quoted {
-                self.has_bare_quote |= cell.text.contains('"');
-                if cell.text.starts_with('"') {
-                    self.leading_quote.get_or_insert_with(|| (line, excerpt(cell.text)));
-                }
-            }
-            let has_lines = cell.is_quoted && cell.text.contains('\n');
-            // The text from one cell to the same cell of the next row has all separators of a row.
-            if has_lines && cell.text.matches(layout.separator).count() + 1 >= layout.width {
+            self.has_plain_cell |= !cell.is_quoted && !cell.text.is_empty();
+            if joins_rows(layout, cell) {
                 remarks.add(KEEP_QUOTES, 0, || {
                     format!("a quote in line {line} joins several lines to {}", excerpt(cell.text))
                 });
@@ -332,34 +282,50 @@ impl Findings {
                     remarks.add("to keep the apostrophe before a formula, double it", at, changed);
                 }
             }
-            if has_lines && has_lost_return {
-                remarks.add("a line end within quotes is stored as LF", at, || {
-                    let text = excerpt(cell.text);
-                    format!("column {name:?}: {text} in line {line} loses its carriage return")
-                });
-            }
         }
     }
 
-    fn add_shape(&mut self, layout: &Layout, line: u64, cells: &[Cell], remarks: &mut Remarks) {
+    /// Refuses quotes that a spreadsheet would not have written, because they may be text.
+    fn check_quotes(&mut self, layout: &Layout, line: u64, cells: &[Cell]) -> Result<(), BadRow> {
+        for cell in cells {
+            if cell.is_quoted {
+                self.quoted.get_or_insert_with(|| (line, excerpt(cell.text)));
+            } else {
+                self.has_bare_quote |= cell.text.contains('"');
+            }
+            let doubt = match &self.quoted {
+                _ if joins_rows(layout, cell) => (line, excerpt(cell.text)),
+                Some(first) if self.has_bare_quote => first.clone(),
+                _ => continue,
+            };
+            let advice = "use --quotes remove or --quotes keep";
+            return Err((doubt.0, format!("the quotes around {} may be text; {advice}", doubt.1)));
+        }
+        Ok(())
+    }
+
+    fn add_shape(&mut self, layout: &Layout, line: u64, cells: &[Cell]) -> Result<(), String> {
         self.is_ragged |= *self.count.get_or_insert(cells.len()) != cells.len();
         if cells.len() > layout.names.len() {
             self.too_wide.get_or_insert((line, cells.len()));
         }
         if let Some(cell) = cells[layout.width..].iter().find(|cell| !cell.text.is_empty()) {
-            remarks.add("check its quotes", 0, || {
-                format!("line {line} has data after the last named column: {}", excerpt(cell.text))
-            });
+            return Err(format!(
+                "{} is after the last named column; check the row's quotes, or name all columns \
+                 with --columns and --header-line",
+                excerpt(cell.text)
+            ));
         }
-        let first = cells.iter().map(|cell| cell.text).find(|text| !text.is_empty());
-        self.total = first.filter(|first| is_total(first)).map(|first| (line, first.to_owned()));
+        self.total = total_in(cells).map(|first| (line, first.to_owned()));
+        Ok(())
     }
 }
 
-fn is_total(cell: &str) -> bool {
-    let word = cell.trim_end_matches(':').trim();
-    let words = ["total", "totals", "grand total", "sum", "summe", "gesamt"];
-    words.iter().any(|total| word.eq_ignore_ascii_case(total))
+/// The text from one cell to the same cell of the next row has all separators of a row.
+fn joins_rows(layout: &Layout, cell: &Cell) -> bool {
+    cell.is_quoted
+        && cell.text.contains('\n')
+        && cell.text.matches(layout.separator).count() + 1 >= layout.width
 }
 
 /// How the file was understood.

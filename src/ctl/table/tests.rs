@@ -1,9 +1,11 @@
 //! How files become rows. Tests with a server are in `tests/black_box/beachctl/tables.rs`.
 
 use super::format::{Checked, FileRow};
-use super::input::Input;
+use super::grid::{Grid, Kinds, Style};
+use super::input::Lines;
 use super::load::check;
 use super::{cells, csv};
+use crate::bulk::input::Input;
 use crate::cli::table_args::{Decimal, Load};
 use beachdb_client::table::{Row, Table};
 use clap::Parser;
@@ -18,12 +20,12 @@ struct Line {
 fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, String), String> {
     let table = Table::new("t", key.split(',').map(|part| part.parse().unwrap())).unwrap();
     let args = Line::parse_from(["load", "t"].into_iter().chain(options.split_whitespace())).load;
-    let input = Input::copy_of(&mut &file[..], "f".into(), args.encoding)?;
+    let input = Input::copy_of(&mut &file[..], "f".into(), args.encoded.decoding(false))?;
     let checked = check(&input, &table, &args)?;
     let rows = checked.sample_rows(&table).unwrap().iter().map(ToString::to_string).collect();
     // The second reading must find the rows of the first one, in the library's form.
     let Checked { mut format, sample, summary, .. } = checked;
-    let mut lines = input.lines()?;
+    let mut lines = Lines::of(&input)?;
     let mut row = FileRow::default();
     let mut count = 0;
     while format.next_row(&mut lines, &mut row).unwrap() {
@@ -32,7 +34,7 @@ fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, Stri
         count += 1;
     }
     assert_eq!(count as u64, summary.rows());
-    Ok((rows, summary.remarks.lines(true).join("\n")))
+    Ok((rows, summary.remarks.lines().join("\n")))
 }
 
 /// The values of column `v` in a file with semicolons, and all remarks.
@@ -74,8 +76,8 @@ fn csv_is_the_same_data_however_it_was_saved() {
         FILE.replace(",1,-17.5,", " , \"1.0\" , −17.5, ").into(),
         FILE.replace("2000,1234.25", "\"2,000\",\"1,234.25\"").into(),
         german.into(),
-        german.replace(';', "|").replace('.', "\u{a0}").into(),
-        encoding_rs::WINDOWS_1252.encode(german).0.into(),
+        german.replace('.', "\u{a0}").into(),
+        german.replace(';', "|").into(),
         utf16.encode_utf16().flat_map(u16::to_le_bytes).collect(),
     ];
     for file in files {
@@ -99,16 +101,19 @@ fn csv_without_a_header_needs_names() {
 }
 
 #[test]
-fn encoding_is_never_guessed_silently() {
-    let (_, remarks) = read_with("k", b"k\nK\xf6ln\n", "").unwrap();
-    assert!(remarks.contains("read as windows-1252; if \"Köln\" in line 2"), "{remarks}");
-    for (label, text) in
-        [("windows-1251", "Москва"), ("shift_jis", "表示"), ("windows-1250", "Łódź, mało")]
-    {
+fn encoding_is_never_guessed() {
+    for (label, text) in [
+        ("latin1", "Köln"),
+        ("windows-1251", "Москва"),
+        ("shift_jis", "表示"),
+        ("windows-1250", "Dvořák"),
+    ] {
         let encoding = encoding_rs::Encoding::for_label(label.as_bytes()).unwrap();
         let file = encoding.encode(&format!("k\n\"{text}\"\n")).0.into_owned();
         assert!(
-            read_with("k", &file, "").unwrap_err().contains("f line 2 is not UTF-8"),
+            read_with("k", &file, "")
+                .unwrap_err()
+                .contains("f line 2: the text is not valid UTF-8"),
             "{label}"
         );
         let (rows, _) = read_with("k", &file, &format!("--encoding {label}")).unwrap();
@@ -133,6 +138,9 @@ fn column_is_converted_whole_or_not_at_all() {
         (&["10115", "01234"], "", r#""10115" "01234""#),
         (&["1", "n/a"], "--null n/a", "1 -"),
         (&["true", "1"], "", r#""true" "1""#),
+        (&["\"10115\"", "20095"], "", r#""10115" "20095""#),
+        (&["\"true\"", "\"\""], "", r#""true" """#),
+        (&["1", "\"\""], "", "1 -"),
     ] {
         assert_eq!(column(cells, options).unwrap().0, values, "{cells:?}");
     }
@@ -146,6 +154,11 @@ fn column_is_converted_whole_or_not_at_all() {
         );
     }
     let first = |file: &str| read_with("k", file.as_bytes(), "").unwrap().0.remove(0);
+    assert_eq!(
+        first("\"k\",\"v\"\n\"a\",\"1\"\n"),
+        r#"{"k": "a", "v": 1}"#,
+        "every cell has quotes"
+    );
     assert_eq!(first("k,v\na,1.234\n"), r#"{"k": "a", "v": 1.234}"#);
     assert_eq!(first("k;v;w\na;1.234;0,5\n"), r#"{"k": "a", "v": 1234, "w": 0.5}"#);
 }
@@ -187,7 +200,8 @@ fn invalid_file_is_refused_with_line_and_cause() {
         ("station,at,c,c\n", "two columns have the name \"c\""),
         ("station,at,-,-\na,1,2,3\n", "two columns have the name \"-\""),
         (&format!("station,at,c\na,1,{}\n", "\x01".repeat(1_400_000)), "line 2: the row has"),
-        ("station\tat\n\"a\t1\nb\tx\n", "line 3: the key's part \"at\""),
+        ("station\tat\n\"a\t1\nb\tx\n", "line 2: the quote of cell 1 is not closed"),
+        ("station,at\n\"a\"b\",1\n", "line 2: cell 1 continues after its closing quote"),
         ("station;at;c\na;1.000;0.5\n", "line 2: the key's part \"at\": \"1.000\" is ambiguous"),
         ("station,at\na,1\n\"b,2\nc,3\n", "line 3: the quote of cell 1 is not closed"),
         ("station,at\n\"a\"b,1\n", "line 2: cell 1 continues after its closing quote"),
@@ -237,6 +251,47 @@ fn doubtful_layout_needs_an_option() {
             "--separator ;",
             r#"{"k": "a", "c": 17.5}"#,
         ),
+        (
+            "k,v\na,1\na,3\n",
+            "--columns k,c --header-line 1",
+            "line 3: the row has the same key as line 2",
+            "--keep-last",
+            r#"{"k": "a", "c": 1}"#,
+        ),
+        (
+            "{\"k\": \"a\"}\n{\"k\": \"a\", \"c\": 1}\n",
+            "",
+            "--keep-last",
+            "--keep-last",
+            r#"{"k": "a"}"#,
+        ),
+        (
+            "k,c\na,1\nTotal,1\n",
+            "",
+            "line 3: the last row",
+            "--total skip",
+            r#"{"k": "a", "c": 1}"#,
+        ),
+        ("k,c\na,\"443,993,995\"\n", "", "--text", "--text c", r#"{"k": "a", "c": "443,993,995"}"#),
+        (
+            "k,c,d\na,\"110,143\",0.5\n",
+            "",
+            "--decimal",
+            "--decimal point",
+            r#"{"k": "a", "c": 110143, "d": 0.5}"#,
+        ),
+        ("k,c\na,\"1,2\"\n", "", "--decimal", "--decimal comma", r#"{"k": "a", "c": 1.2}"#),
+        ("k\tc\na\t80,443\nb\t22,8080\n", "", "--text", "--text c", r#"{"k": "a", "c": "80,443"}"#),
+        ("k;c\na;1.100.200\n", "", "--text", "--text c", r#"{"k": "a", "c": "1.100.200"}"#),
+        (
+            "k,c,\na,17,5\n",
+            "",
+            "--columns",
+            "--columns k,c,- --header-line 1",
+            r#"{"k": "a", "c": 17}"#,
+        ),
+        ("K,Kansas\n", "--columns k,-", "a header or a row", "--header-line 0", r#"{"k": "K"}"#),
+        ("k§c\n\"a§\"§1\n", "", "use --separator", "--separator §", r#"{"k": "a§", "c": 1}"#),
         ("k:c\na:1\n", "", "use --separator", "--separator :", r#"{"k": "a", "c": 1}"#),
         (
             "K;Oslo\n\nk;c\na;1\n",
@@ -267,34 +322,23 @@ fn doubtful_layout_needs_an_option() {
 #[test]
 fn surprises_are_reported() {
     for (file, remark) in [
-        ("k,v\na,1\nb,2\na,3\n", "line 4 has the same key as line 2"),
-        ("k,v\na,1\nTotal,1\n", "in line 3, begins with \"Total\""),
         ("Report\nk,v\na,1\n", "the lines above line 2 are skipped"),
         ("k,v\na,1\nK,V\nb,2\n", "line 3 repeats the header"),
         ("k,v\na,17", "check that the file is complete"),
-        ("k,v,\na,17,5,\n", "line 2 has data after the last named column"),
         ("k,v\n", "the file has no rows"),
-        ("k;v;w\na;1.234;2.1\n", "column \"v\" is read with a decimal point"),
-        ("k,v\na,\"1,2\"\n", "\"1,2\" in line 2 is stored as the number 1.2"),
         ("k,v\na,\"\nb,\"\n", "a quote in line 2 joins several lines to \"\\nb,\""),
         ("Sales 2024\n\nk,v\na,1\n", "are skipped, such as \"Sales 2024\""),
-        ("k,v\na,1\na,2\na,3\n", "as line 2, \"a\", and replaces it (2 such cases)"),
         ("k,v\na,1\nb,k\n", "line 3 also names the key, and is loaded as a row"),
     ] {
         let (_, remarks) = read_with("k", file.as_bytes(), "").unwrap();
         assert!(remarks.contains(remark), "{file}: {remarks}");
     }
     assert_eq!(read_with(KEY, FILE.as_bytes(), "").unwrap().1, "");
-    let (rows, _) = read_with("k", b"k,price,sizes\na,1.234,\"1,2\"\n", "").unwrap();
-    assert!(rows[0].contains("\"price\": 1.234"), "{rows:?}");
 }
 
 #[test]
 fn changed_cells_are_reported_with_an_example() {
     for (key, file, remark) in [
-        ("k", "k,v\na,\"443,993,995\"\nb,\"110,143\"\n", "number 443993995 (2 such cases)"),
-        ("k", "k\tv\na\t80,443\nb\t22,8080\n", r#""v": "80,443" in line 2 is stored as"#),
-        ("k", "k\tv\na\t1.100.200\n", r#""1.100.200" in line 2 is stored as the number 1100200"#),
         ("k", "k,v\na,1\nb,.5\n", r#"".5" in line 3 is stored as the number 0.5"#),
         ("k", "k,v\na,1'000\n", "stored as the number 1000"),
         ("k", "k,v\na,−1\n", "stored as the number -1"),
@@ -302,12 +346,9 @@ fn changed_cells_are_reported_with_an_example() {
         ("k", "k,v\na, x\n", r#""v": " x" in line 2 is read as "x"; spaces"#),
         ("k", "k,v\na ,x\n", r#""k": "a " in line 2 is read as "a"; spaces"#),
         ("k", "k,v\na,'=1\n", r#""'=1" in line 2 is read as "=1"; to keep the apostrophe"#),
-        ("k", "k,v\r\na,\"x\r\ny\"\r\n", "in line 2 loses its carriage return"),
-        ("k", "k,v\na,\"\"\nb,\n", r#""v": "" in line 2 is left out; only"#),
         ("k:int", "k\n1\n007\n", r#"part "k": "007" in line 3 is stored as 7; to keep"#),
         ("k:int", "k\n+47\n-0\n1.0\n1'000\n", "is stored as 47 (4 such cases)"),
         ("k:int", "{\"k\": \"007\"}\n", r#""007" in line 1 is stored as 7"#),
-        ("k:bytes", "k\nC:\\temp\n", "begins an escape"),
     ] {
         let (_, remarks) = read_with(key, file.as_bytes(), "").unwrap();
         assert!(remarks.contains(remark) && !remarks.contains('\n'), "{file}: {remarks}");
@@ -321,41 +362,33 @@ fn changed_cells_are_reported_with_an_example() {
     let read = read_with("k:int", unchanged.as_bytes(), "");
     assert_eq!(read, Ok((rows.map(String::from).into(), String::new())));
     assert_eq!(column(&["80,443", "TRUE"], "--text v").unwrap().1, "");
-    let (rows, remarks) = read_with("id", b"ID,Idaho\nIL,x\n", "--columns id,-").unwrap();
-    assert!(rows.len() == 1 && remarks.contains(r#"line 1, "ID,Idaho", has the"#), "{remarks}");
+    assert!(read_with("k:bytes", b"k\nC:\\temp\n", "").unwrap_err().contains("begins an escape"));
 }
 
 #[test]
-fn quotes_between_tabs_are_read_as_the_file_uses_them() {
-    let kept = "are stored as text";
-    let removed = "are removed";
-    let late = format!("0\t\"a\"\n{}", "1\tx\n".repeat(60));
-    for (rows, options, values, remark) in [
-        ("1\t\"Open\n2\tLow\n3\t12\"\n", "", &["\"Open", "Low", "12\""][..], kept),
-        ("1\t\"\n2\t\"\n", "", &["\"", "\""], kept),
-        ("1\t\"Open\n2\tLow\n", "", &["\"Open", "Low"], kept),
-        ("1\t\"Heroes\"\n2\t\"Al\" Y\n", "", &["\"Heroes\"", "\"Al\" Y"], kept),
-        (&format!("{late}2\t12\"\n"), "", &["\"a\"", "x", "x", "x", "x"], kept),
-        ("1\t12\"\n", "", &["12\""], ""),
-        ("1\t\"a, \"\"b\"\"\"\n", "", &["a, \"b\""], removed),
-        ("1\t\"Heroes\"\n", "--quotes keep", &["\"Heroes\""], ""),
-        ("1\t\"one\ntwo\"\n2\t\"a\tb\"\n", "", &["one\ntwo", "a\tb"], ""),
-        ("1\t\"a\n2\tb\"\n", "--quotes remove", &["a\n2\tb"], "joins several lines"),
+fn quotes_between_tabs_need_an_option_unless_a_spreadsheet_could_have_written_them() {
+    for (rows, option, values) in [
+        ("1\t\"Open\n2\tLow\n3\t12\"\n", "--quotes keep", &["\"Open", "Low", "12\""][..]),
+        ("1\t\"Open\n2\tLow\n", "--quotes keep", &["\"Open", "Low"]),
+        ("1\t\"Heroes\"\n2\t\"Al\" Y\n", "--quotes keep", &["\"Heroes\"", "\"Al\" Y"]),
+        ("1\t\"a\"\n2\t12\"\n", "--quotes keep", &["\"a\"", "12\""]),
+        ("1\t\"a\n2\tb\"\n", "--quotes remove", &["a\n2\tb"]),
+        ("1\t12\"\n", "", &["12\""]),
+        ("1\t\"a, \"\"b\"\"\"\n", "", &["a, \"b\""]),
+        ("1\t\"one\ntwo\"\n2\t\"a\tb\"\n", "", &["one\ntwo", "a\tb"]),
     ] {
         for separator in ["\t", "|"] {
             let file = format!("k\tv\n{rows}").replace('\t', separator);
-            let (rows, remarks) = read_with("k", file.as_bytes(), options).unwrap();
+            if !option.is_empty() {
+                let why = read_with("k", file.as_bytes(), "").unwrap_err();
+                assert!(why.contains(option), "{why}");
+            }
+            let (rows, _) = read_with("k", file.as_bytes(), option).unwrap();
             let value = |row: &String| Row::parse(row.as_bytes()).unwrap().get("v").unwrap();
             let found: Vec<String> = rows.iter().filter_map(value).collect();
             assert_eq!(found, Vec::from_iter(values.iter().map(|v| v.replace('\t', separator))));
-            assert!(
-                remarks.contains(remark) && remark.is_empty() == remarks.is_empty(),
-                "{remarks}"
-            );
         }
     }
-    let (rows, _) = read_with("k", b"1\t\"x\n2\ty\"\n", "--columns k,v").unwrap();
-    assert_eq!(rows.len(), 2, "without a header");
     let quoted_header = read_with("k", b"\"k\"\t\"v\"\n1\t\"x\"\n", "").unwrap();
     assert_eq!(quoted_header, (vec![r#"{"k": "1", "v": "x"}"#.into()], String::new()));
 }
@@ -364,11 +397,7 @@ fn quotes_between_tabs_are_read_as_the_file_uses_them() {
 fn header_is_not_confused_with_a_row_that_names_the_key() {
     for (file, rows) in [
         ("id,state,city\n1,HI,Hilo\n2,ID,Boise\n3,IL,Peoria\n", 3),
-        ("id,state,\n1,HI,\n2,ID,check this\n3,IL,\n", 3),
-        ("ID,state,\n2,ID,check this\n3,IL,and this\n", 2),
-        ("id,state,\nb,ID,check this\nc,IL,and this\n", 2),
         ("ID,name\nDE,Germany\nID,Indonesia\n", 2),
-        ("state,id\nID,1\nIL,2\n", 2),
         ("id\tfields\n1\tname\n2\tname, id, email\n3\tzip, city, street\n", 3),
         ("id;tags\n1;red\n2;red,id,big\n", 2),
         ("id;tags;note\na;red,id,big,old;\n", 1),
@@ -395,13 +424,14 @@ fn header_is_not_confused_with_details_that_name_the_key() {
         let (rows, _) = read_with(key, file.as_bytes(), "").unwrap();
         assert!(rows[0].starts_with(&format!("{{\"{key}\": \"{first}\"")), "{file}: {rows:?}");
     }
-    for file in ["Sorted by,id\nID,Name\nx1,Ann\n", "Sorted by,id\n\nID,Name\nx1,Ann\n"] {
+    for file in [
+        "Sorted by,id\nID,Name\nx1,Ann\n",
+        "Sorted by,id\n\nID,Name\nx1,Ann\n",
+        "Sorted by,id\nDay,Monday\nID,Name\nx1,Ann\n",
+        "Grouped by,id\nid,2024\nx1,5\n",
+    ] {
         let why = read_with("id", file.as_bytes(), "").unwrap_err();
         assert!(why.contains("could be the header"), "{file}: {why}");
-    }
-    for file in ["Sorted by,id\nDay,Monday\nID,Name\nx1,Ann\n", "Grouped by,id\nid,2024\nx1,5\n"] {
-        let (_, remarks) = read_with("id", file.as_bytes(), "").unwrap();
-        assert!(remarks.contains("also names the key"), "{file}: {remarks}");
     }
 }
 
@@ -419,5 +449,42 @@ fn written_cell_is_no_formula_and_reads_back() {
         line.split('\n').for_each(|line| record.add_line(line.as_bytes()));
         let cells = Vec::from_iter(csv::cells(&record).unwrap().iter().map(|cell| cell.text));
         assert_eq!(cells, [&text, "x"]);
+    }
+}
+
+#[test]
+fn written_csv_loads_back_with_the_same_types() {
+    let values = [
+        "5",
+        "-1.50",
+        "1E10",
+        "12345678901234567890",
+        "true",
+        r#""10115""#,
+        r#""true""#,
+        r#""x""#,
+        r#""1,5""#,
+        r#""443,993""#,
+        r#""""#,
+        r#""a\r\nb""#,
+        r#""[1]""#,
+        r#""'[1]""#,
+        r#""-5""#,
+        r#""null""#,
+        "[1]",
+        r#"{"a":"b,c"}"#,
+    ];
+    let table = Table::new("t", ["k".parse().unwrap()]).unwrap();
+    let names = ["k".to_owned(), "v".to_owned()];
+    for pair in values.iter().flat_map(|one| values.map(|other| [*one, other])) {
+        let texts =
+            [("1", pair[0]), ("b", pair[1])].map(|(k, v)| format!(r#"{{"k": "{k}", "v": {v}}}"#));
+        let rows = texts.each_ref().map(|text| Row::parse(text.as_bytes()).unwrap());
+        let (mut kinds, mut file) = (Kinds::default(), Vec::new());
+        rows.iter().for_each(|row| kinds.add(&table, row));
+        let grid = Grid::new(Style::Csv { is_terminal: false }, &names, &kinds);
+        grid.write_header(&mut file).unwrap();
+        rows.iter().for_each(|row| grid.write_row(&mut file, row).unwrap());
+        assert_eq!(read_with("k", &file, "").unwrap().0, texts, "{}", file.escape_ascii());
     }
 }

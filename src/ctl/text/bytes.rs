@@ -1,37 +1,14 @@
-//! Keys and values: text with escapes, hex digits, files. And how they are shown.
+//! The user's files, and how keys and values are shown.
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files")]
 
 pub use super::escapes::{show, show_into};
 
 use super::output::Failure;
 use super::readable::is_readable;
-use beachdb_proto::text;
+use beachdb_base::text_reader::{self, Decoding};
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
-
-/// The bytes of an argument: text with escapes, or hex digits.
-pub fn parse(what: &str, argument: &str, hex: bool) -> Result<Vec<u8>, Failure> {
-    if hex {
-        return text::from_hex(argument).ok_or_else(|| {
-            Failure::Usage(format!("{what}: `{argument}` is not pairs of hex digits"))
-        });
-    }
-    text::unescape(argument.as_bytes()).map_err(|e| Failure::Usage(format!("{what}: {e}")))
-}
-
-/// As [`parse`]; with `raw` the bytes of the argument itself.
-pub fn typed(what: &str, argument: &str, hex: bool, raw: bool) -> Result<Vec<u8>, Failure> {
-    if raw {
-        return Ok(argument.as_bytes().to_vec());
-    }
-    parse(what, argument, hex).map_err(|failure| match failure {
-        Failure::Usage(why) if !hex => {
-            Failure::Usage(format!("{why}; --raw takes backslashes as they are"))
-        }
-        failure => failure,
-    })
-}
 
 /// Whether a terminal shows these bytes as they are: visible UTF-8, tabs, and line ends.
 #[must_use]
@@ -68,15 +45,18 @@ pub fn read_all(path: &Path, limit: usize) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
+/// The text of a file (or of stdin), refused above `limit`.
+pub fn read_text(path: &Path, limit: usize) -> Result<String, Failure> {
+    let text = text_reader::decode(&read_all(path, limit)?, Decoding::UTF_8);
+    text.map_err(|why| Failure::cannot("read", path, why))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_can_be_typed_again() {
-        let all: Vec<u8> = (0..=255).collect();
-        assert_eq!(parse("key", &show(&all, false), false).unwrap(), all);
-        assert_eq!(parse("key", &show(&all, true), true).unwrap(), all);
+    fn only_backslashes_and_invisible_bytes_are_escaped() {
         assert_eq!(show(b"a \"b\" \\ \t", false), "a \"b\" \\\\ \\x09");
     }
 
@@ -88,20 +68,5 @@ mod tests {
         let binary = [&b"a\x1b[31m"[..], b"\xff", b"over\rwritten", b"\0", "\u{9b}31m".as_bytes()];
         assert!(!binary.into_iter().any(is_printable));
         assert!(!is_printable("a\u{202e}b".as_bytes()) && is_printable("❤\u{fe0f}".as_bytes()));
-    }
-
-    #[test]
-    fn raw_arguments_keep_their_backslashes() {
-        assert_eq!(typed("KEY", "C:\\temp\\x00", false, true).unwrap(), b"C:\\temp\\x00");
-        let Err(Failure::Usage(why)) = typed("VALUE", "C:\\dir", false, false) else { panic!() };
-        assert!(why.contains("column 3") && why.contains("--raw"), "{why}");
-    }
-
-    #[test]
-    fn bad_text_is_a_usage_error() {
-        assert!(
-            matches!(parse("key", "a\\q", false), Err(Failure::Usage(m)) if m.contains("column 2"))
-        );
-        assert!(matches!(parse("key", "abc", true), Err(Failure::Usage(_))));
     }
 }

@@ -8,5 +8,4 @@ pub mod output;
 pub mod printable;
 pub mod readable;
 pub mod text_lines;
-pub(crate) mod wildcard;
 pub mod words;

@@ -3,7 +3,7 @@
 use super::document::Line;
 use super::exit::Exit;
 use super::readable;
-use crate::compat::messages;
+use crate::error_texts;
 use beachdb_client::ClientError;
 use beachdb_terminal::text::columns;
 use serde_json::{Value, json};
@@ -33,6 +33,8 @@ pub enum Failure {
     Usage(String),
     /// The answer is no, or something on this machine failed.
     Failed(String),
+    /// A file to load is invalid or ambiguous.
+    Input(String),
     /// No node served the request, and nothing was written.
     NotServed(String),
     /// Some steps were done, or some regions were changed, and the others were not.
@@ -62,7 +64,7 @@ impl Failure {
     pub const fn exit(&self) -> Option<Exit> {
         Some(match self {
             Self::OutputClosed => return None,
-            Self::Silent | Self::Failed(_) | Self::Status(_) => Exit::Refused,
+            Self::Silent | Self::Failed(_) | Self::Input(_) | Self::Status(_) => Exit::Refused,
             Self::Usage(_) => Exit::Usage,
             Self::NotServed(_) => Exit::NotServed,
             Self::Applied(_) | Self::Partial(_) | Self::LockLost(_) => Exit::Unknown,
@@ -108,6 +110,7 @@ impl Failure {
             Self::OutputClosed | Self::Silent | Self::Printed(_) | Self::Status(_) => return None,
             Self::Usage(message)
             | Self::Failed(message)
+            | Self::Input(message)
             | Self::NotServed(message)
             | Self::Partial(message)
             | Self::LockLost(message) => message.clone(),
@@ -138,6 +141,7 @@ impl Failure {
             }
             Self::Usage(_) => ("USAGE", "none"),
             Self::Failed(_) => ("FAILED", "none"),
+            Self::Input(_) => ("INPUT", "none"),
             Self::NotServed(_) => ("NOT_SERVED", "none"),
             Self::Applied(_) => ("FAILED", "applied"),
             Self::Partial(_) => ("PARTIAL", "unknown"),
@@ -149,7 +153,7 @@ impl Failure {
 
 /// What to look at when no server took the request.
 fn what_helps(cause: &str) -> &'static str {
-    if messages::is_tls_failure(cause) {
+    if error_texts::is_tls_failure(cause) {
         "for TLS, set --tls-ca to the CA of the server's certificate, and --tls-cert and --tls-key to those of the client. Without these options, \
              beachctl does not use TLS"
     } else {
@@ -175,7 +179,7 @@ pub fn error_document(e: &ClientError) -> Value {
         if reply.retry_after_ms > 0 {
             document["retry_after_ms"] = reply.retry_after_ms.into();
         }
-        if let Some(reason) = messages::busy_reason(reply) {
+        if let Some(reason) = error_texts::busy_reason(reply) {
             document["reason"] = reason.into();
         }
     }
@@ -195,6 +199,22 @@ impl From<io::Error> for Failure {
             _ => Self::Failed(format!("cannot write the output: {e}")),
         }
     }
+}
+
+/// Makes stdout unreadable for other accounts if it is a file, because a secret follows.
+pub(crate) fn make_stdout_private() -> Result<(), Failure> {
+    use nix::sys::stat::{Mode, SFlag, fchmod, fstat};
+    let Ok(about) = fstat(io::stdout()) else { return Ok(()) };
+    let is_file = SFlag::from_bits_truncate(about.st_mode) & SFlag::S_IFMT == SFlag::S_IFREG;
+    if !is_file || about.st_mode & 0o077 == 0 {
+        return Ok(());
+    }
+    fchmod(io::stdout(), Mode::S_IRUSR | Mode::S_IWUSR).map_err(|e| {
+        Failure::Failed(format!(
+            "other accounts can access the file of stdout, and its mode cannot be changed: {e}. \
+             Use a file of your own, or a pipe; nothing was changed"
+        ))
+    })
 }
 
 /// Prints rows with their columns aligned.

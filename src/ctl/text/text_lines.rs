@@ -1,11 +1,11 @@
 //! The lines of a text file, as editors, spreadsheets, and Windows save it, or of standard input.
 //!
-//! A byte-order mark and the end of a line (`\n` or `\r\n`) are no part of the line. UTF-16 is
-//! converted. A file that is no text, such as a workbook, is refused at its first line.
+//! A byte-order mark and the end of a line (`\n` or `\r\n`) are no part of the line. A file that is
+//! no text, such as a workbook, is refused at its first line.
 
 use super::bytes::open;
 use super::output::Failure;
-use beachdb_base::text_reader::{self, TextReader};
+use beachdb_base::text_reader::{Decoding, TextReader};
 use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
@@ -23,7 +23,7 @@ const NO_TEXT: [(&[u8], &str); 4] = [
     (b"\x28\xb5\x2f\xfd", "compressed: run unzstd first"),
 ];
 
-/// Counts what is read from a file.
+/// Counts what is read from a file, and refuses a file that is no text.
 struct Counted {
     input: Box<dyn Read>,
     bytes: Rc<Cell<u64>>,
@@ -32,6 +32,11 @@ struct Counted {
 impl Read for Counted {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(into)?;
+        if self.bytes.get() == 0
+            && let Some((_, what)) = NO_TEXT.iter().find(|(mark, _)| into[..read].starts_with(mark))
+        {
+            return Err(io::Error::other(format!("the file is {what}")));
+        }
         self.bytes.set(self.bytes.get() + read as u64);
         Ok(read)
     }
@@ -54,10 +59,8 @@ pub struct TextLines {
     last: LineEnd,
     /// How the first line ended.
     first: LineEnd,
-    /// The first line that ended with `\r\n` after one that ended with `\n`.
-    mixed_at: Option<u64>,
-    /// The first line that is not UTF-8.
-    binary_at: Option<u64>,
+    /// The advice for bytes that cannot be decoded.
+    advice: &'static str,
 }
 
 /// How a line ended.
@@ -74,17 +77,22 @@ enum LineEnd {
 
 impl TextLines {
     /// Opens a file, or stdin for `-`.
-    pub fn open(path: &Path, line_bytes_max: usize) -> Result<Self, Failure> {
+    pub fn open(path: &Path, decoding: Decoding, line_bytes_max: usize) -> Result<Self, Failure> {
         let name =
             if path.as_os_str() == "-" { "stdin".into() } else { path.display().to_string() };
-        Ok(Self::new(open(path)?, name, line_bytes_max))
+        Ok(Self::new(open(path)?, name, decoding, line_bytes_max))
     }
 
     /// Reads from `input`, which is called `name` in errors.
-    pub fn new(input: Box<dyn Read>, name: String, line_bytes_max: usize) -> Self {
+    pub fn new(
+        input: Box<dyn Read>,
+        name: String,
+        decoding: Decoding,
+        line_bytes_max: usize,
+    ) -> Self {
         let source = Rc::new(Cell::new(0));
         let counted = Counted { input, bytes: Rc::clone(&source) };
-        let input = BufReader::with_capacity(BUFFER_BYTES, TextReader::new(counted));
+        let input = BufReader::with_capacity(BUFFER_BYTES, TextReader::new(counted, decoding));
         let last = LineEnd::None;
         let first = LineEnd::None;
         Self {
@@ -97,9 +105,20 @@ impl TextLines {
             source,
             last,
             first,
-            mixed_at: None,
-            binary_at: None,
+            advice: "name its encoding with --encoding, such as windows-1252",
         }
+    }
+
+    /// Replaces the advice for bytes that cannot be decoded.
+    #[must_use]
+    pub fn with_advice(self, advice: &'static str) -> Self {
+        Self { advice, ..self }
+    }
+
+    /// For a command whose `--raw` accepts any bytes.
+    #[must_use]
+    pub fn advising_raw(self) -> Self {
+        self.with_advice("name its encoding with --encoding, or use --raw for binary data")
     }
 
     /// Reads a file whose lines end with `\r` alone.
@@ -114,19 +133,19 @@ impl TextLines {
         // Its end, and marks.
         let read_max = self.line_bytes_max + 2 + MARK.len();
         let read = self.input.by_ref().take(read_max as u64).read_until(self.terminator, line);
-        let read = read.map_err(|e| format!("{} line {}: {e}", self.name, self.number + 1))?;
+        let read = read.map_err(|e| match e.kind() {
+            io::ErrorKind::InvalidData => format!("{e}; {}", self.advice),
+            _ => e.to_string(),
+        });
+        let read = read.map_err(|why| self.at_line(self.number + 1, &why))?;
         if read == 0 {
             return Ok(false);
         }
         self.number += 1;
         self.converted += read as u64;
-        if self.number == 1
-            && let Some((_, what)) = NO_TEXT.iter().find(|(mark, _)| line.starts_with(mark))
-        {
-            return Err(self.at(&format!("the file is {what}")));
-        }
         let has_feed = line.ends_with(b"\n");
-        let length = text_reader::line(line).len();
+        let text = line.strip_suffix(b"\n").unwrap_or(line);
+        let length = text.strip_suffix(b"\r").unwrap_or(text).len();
         self.last = match line.len() - length {
             0 => LineEnd::None,
             1 if has_feed => LineEnd::LineFeed,
@@ -145,11 +164,6 @@ impl TextLines {
         }
         if self.number == 1 {
             self.first = self.last;
-        } else if self.first == LineEnd::LineFeed && self.ends_with_return() {
-            self.mixed_at = self.mixed_at.or(Some(self.number));
-        }
-        if self.binary_at.is_none() && std::str::from_utf8(line).is_err() {
-            self.binary_at = Some(self.number);
         }
         Ok(true)
     }
@@ -192,23 +206,10 @@ impl TextLines {
         ))
     }
 
-    /// The first line that ends with `\r\n`, in a file whose first line ends with `\n`.
-    pub const fn mixed_at(&self) -> Option<u64> {
-        self.mixed_at
-    }
-
-    /// What to tell the user when a line is not UTF-8. It may be data, so that it is no error.
-    pub fn encoding_remark(&self) -> Option<String> {
-        let line = self.binary_at?;
-        Some(format!(
-            "line {line} is not UTF-8, and its bytes are stored unchanged; \
-             to convert a Windows text file, run iconv -f WINDOWS-1252 -t UTF-8"
-        ))
-    }
-
-    /// Whether the last line read has ended with `\r\n` or `\r`.
-    pub const fn ends_with_return(&self) -> bool {
-        matches!(self.last, LineEnd::Windows | LineEnd::Return)
+    /// Whether the last line has ended with `\r\n`, although the first one has ended with `\n`.
+    /// Within quotes, this carriage return is data.
+    pub fn has_extra_return(&self) -> bool {
+        self.first == LineEnd::LineFeed && self.last == LineEnd::Windows
     }
 
     /// The bytes of the lines that were read, after conversion to UTF-8.
@@ -242,7 +243,7 @@ mod tests {
 
     fn lines(bytes: &[u8], line_bytes_max: usize) -> TextLines {
         let input = Box::new(io::Cursor::new(bytes.to_vec()));
-        TextLines::new(input, "test".into(), line_bytes_max)
+        TextLines::new(input, "test".into(), Decoding::UTF_8, line_bytes_max)
     }
 
     fn all(bytes: &[u8]) -> Vec<String> {
@@ -281,11 +282,11 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_noticed() {
+    fn other_encoding_is_refused_at_its_line() {
         let mut lines = lines(b"K\xc3\xb6ln\nK\xf6ln\n", 100);
-        assert!(lines.next(&mut Vec::new()).unwrap() && lines.encoding_remark().is_none());
         assert!(lines.next(&mut Vec::new()).unwrap());
-        assert!(lines.encoding_remark().unwrap().starts_with("line 2 is not UTF-8"));
+        let why = lines.next(&mut Vec::new()).unwrap_err();
+        assert!(why.starts_with("test line 2: ") && why.contains("--encoding"), "{why}");
     }
 
     #[test]
@@ -297,17 +298,6 @@ mod tests {
         ] {
             let why = lines(bytes, 100).next(&mut Vec::new()).unwrap_err();
             assert!(why.starts_with("test line 1: ") && why.contains(cause), "{why}");
-        }
-    }
-
-    #[test]
-    fn line_ends_that_change_are_noticed() {
-        for (text, mixed_at) in
-            [("a\nb\nc\r\nd\r\n", Some(3)), ("a\r\nb\r\n", None), ("a\r\nb\n", None), ("a", None)]
-        {
-            let mut lines = lines(text.as_bytes(), 100);
-            while lines.next(&mut Vec::new()).unwrap() {}
-            assert_eq!((lines.mixed_at(), lines.is_cut()), (mixed_at, text == "a"), "{text:?}");
         }
     }
 }

@@ -6,13 +6,14 @@
 //! it's  'tis     an apostrophe within a word, or without a partner, is a character
 //! ```
 //!
-//! Escapes are resolved in all of them, because `beachctl` also resolves those of its arguments in
-//! a shell. With `--raw` nothing is resolved. Only `\"` and `\\` in double quotes stand for one
-//! character then, as in a shell.
+//! Escapes are resolved in all of them. With `--raw` nothing is resolved. Only `\"` and `\\` in
+//! double quotes stand for one character then, as in a shell.
 
 use beachdb_proto::text::txn::Piece;
 use beachdb_proto::text::{self, TextError, Token};
 
+/// The most words of a line or of a transaction. Each word takes about 100 bytes of memory.
+pub const MAX_WORDS: usize = 6 * beachdb_base::limits::MAX_BATCH_OPS;
 /// What ends a word.
 const SPACES: &[u8] = b" \t";
 
@@ -34,6 +35,9 @@ fn pieces(line: &[u8], raw: bool, ends: &[u8]) -> Result<Vec<(usize, Option<Toke
     let mut pieces = Vec::new();
     let mut at = 0;
     while let Some(first) = line.get(at) {
+        if pieces.len() >= MAX_WORDS {
+            return Err(format!("the line has more than {MAX_WORDS} words"));
+        }
         let end = match first {
             b' ' | b'\t' => at + 1,
             b';' if ends.contains(first) => {
@@ -56,16 +60,6 @@ fn pieces(line: &[u8], raw: bool, ends: &[u8]) -> Result<Vec<(usize, Option<Toke
         at = end;
     }
     Ok(pieces)
-}
-
-/// Whether the single quotes of a line were a part of its words in the batch files of 0.1.0, which
-/// knew them as characters only.
-pub fn had_quotes(line: &[u8]) -> bool {
-    let is_data = line.contains(&b'\'') && !line.trim_ascii_start().starts_with(b"#");
-    is_data
-        && text::tokens(line).is_ok_and(|before| {
-            split(line, false).is_ok_and(|now| before.len() == now.len() && before != now)
-        })
 }
 
 /// What may be wrong with a line that has too many words.
@@ -178,20 +172,6 @@ mod tests {
         let open = split(b"put p 'fine sand", false).unwrap();
         assert_eq!(open_quote(&open).unwrap(), "the quote before fine is not closed");
         assert_eq!(open_quote(&split(b"put it's 'x'", false).unwrap()), None);
-    }
-
-    #[test]
-    fn quotes_that_were_data_are_noticed() {
-        for (line, had) in [
-            ("put k 'x'", true),
-            ("put k 'a''b'", true),
-            ("put k 'a b'", false),
-            ("put k it's", false),
-            ("put k \"'x'\"", false),
-            ("# 'x'", false),
-        ] {
-            assert_eq!(had_quotes(line.as_bytes()), had, "{line}");
-        }
     }
 
     #[test]

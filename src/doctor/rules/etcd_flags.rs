@@ -44,7 +44,7 @@ mod tests {
 
     /// Both kinds of nodes take these flags, or they belong to another program.
     const SHARED: &str = "data-dir election-timeout initial-cluster endpoints json stale region \
-        help user token-file cluster read write of-user bump-revision";
+        help user token-file cluster read write of-user prefix bump-revision";
 
     #[test]
     fn every_flag_of_a_rule_is_reworded() {

@@ -270,6 +270,8 @@ impl Db {
     /// If the last process did not close the database, `open` spends up to three seconds on the
     /// compactions that [`Db::close`] would have run.
     ///
+    /// Only the program's user can access a new database and its checkpoints.
+    ///
     /// The path is resolved once. The database keeps its directory even if the process changes its
     /// working directory or a symbolic link in the path changes.
     ///
@@ -304,7 +306,10 @@ impl Db {
         // The lock is declared before `env`, so it is released only after `env` has waited for its
         // jobs. A failed replay may have started a flush.
         let lock;
-        let env = options.env.clone().unwrap_or_else(os::env);
+        let env = options.env.clone().unwrap_or_else(|| {
+            let disk = Arc::new(os::OsDisk::private_like(&path.join("LOCK")));
+            beachdb_env::Env { disk, ..os::env() }
+        });
         refuse_node(&env, path)?;
         env.disk.create_dir_all(path)?;
         let path = &env.disk.real_path(path);

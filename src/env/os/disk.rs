@@ -34,7 +34,7 @@ use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -45,6 +45,7 @@ const DESCRIPTOR_WAIT: Duration = Duration::from_secs(10);
 
 /// Only the umask restricts these rights.
 const EVERYONE: u32 = 0o777;
+const OWNER: u32 = 0o700;
 /// A file is never executable.
 const FILE_RIGHTS: u32 = 0o666;
 
@@ -61,14 +62,32 @@ fn held() -> MutexGuard<'static, BTreeMap<PathBuf, u32>> {
 }
 
 /// The real file system.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct OsDisk;
+#[derive(Clone, Copy, Debug)]
+pub struct OsDisk {
+    /// New files and directories get at most these permissions.
+    rights: u32,
+}
+
+impl Default for OsDisk {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl OsDisk {
     /// The file system of this process.
     #[must_use]
     pub const fn new() -> Self {
-        Self
+        Self { rights: EVERYONE }
+    }
+
+    /// The same, but only the owner can access new files. If the group or other accounts can read
+    /// `file`, they keep their access, because a backup job may depend on it.
+    #[must_use]
+    pub fn private_like(file: &Path) -> Self {
+        let mode = fs::metadata(file).map_or(0, |file| file.permissions().mode());
+        let readers = (mode & 0o044) >> 2;
+        Self { rights: OWNER | (readers * 0o7) }
     }
 }
 
@@ -134,7 +153,30 @@ fn open_to_read(path: &Path) -> io::Result<fs::File> {
 
 impl Disk for OsDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>> {
-        self.open_for(path, mode, EVERYONE)
+        let mut options = OpenOptions::new();
+        options.read(true).mode(self.rights & FILE_RIGHTS);
+        match mode {
+            OpenMode::Read => {}
+            OpenMode::ReadWrite => drop(options.write(true)),
+            OpenMode::CreateNew => drop(options.write(true).create_new(true)),
+        }
+        let open = || options.open(path);
+        let opened =
+            if mode == OpenMode::Read { open_to_read(path) } else { with_a_descriptor(open) };
+        let file = opened.map_err(|e| error("open", path, None, e))?;
+        // A directory opens for reading and then has a length; say what is wrong here and not at
+        // the first read.
+        let found = file.metadata().map_err(|e| error("stat", path, None, e))?;
+        if found.is_dir() {
+            return Err(error("open", path, None, io::ErrorKind::IsADirectory.into()));
+        }
+        // A pipe or a terminal has the length 0, and would be taken for an empty file.
+        let once = io::ErrorKind::NotSeekable;
+        if !found.is_file() && file.read_at(&mut [0], 0).is_err_and(|e| e.kind() == once) {
+            let why = io::Error::new(once, "a pipe can be read only once: give a file");
+            return Err(error("open", path, None, why));
+        }
+        Ok(Arc::new(OsFile { path: path.to_path_buf(), file }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> IoResult<()> {
@@ -177,7 +219,26 @@ impl Disk for OsDisk {
     }
 
     fn create_dir_all(&self, dir: &Path) -> IoResult<()> {
-        self.create_dirs_for(dir, EVERYONE)
+        let parent = parent_of(dir);
+        if dir.as_os_str().is_empty() || parent == dir {
+            return Ok(());
+        }
+        if self.is_dir(dir)? {
+            // The directory's creator may have crashed before it synced the parent. A parent that
+            // cannot be synced belongs to another user or file system, so this process has created
+            // nothing in it.
+            return self
+                .sync_dir(parent)
+                .or_else(|e| if is_foreign(e.kind()) { Ok(()) } else { Err(e) });
+        }
+        self.create_dir_all(parent)?;
+        match fs::DirBuilder::new().mode(self.rights).create(dir) {
+            Ok(()) => {}
+            // Another process has created it in the meantime.
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.is_dir(dir)? => {}
+            Err(e) => return Err(error("mkdir", dir, None, e)),
+        }
+        self.sync_dir(parent)
     }
 
     fn sync_dir(&self, dir: &Path) -> IoResult<()> {
@@ -187,7 +248,32 @@ impl Disk for OsDisk {
     }
 
     fn lock(&self, path: &Path) -> IoResult<Box<dyn LockGuard>> {
-        self.lock_for(path, EVERYONE)
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(self.rights & FILE_RIGHTS)
+            .open(path)
+            .map_err(|e| error("open", path, None, e))?;
+        let name = self.real_path(path);
+        let process = std::process::id();
+        let taken = if held().insert(name.clone(), process) == Some(process) {
+            Err(TryLockError::WouldBlock)
+        } else {
+            file.try_lock().inspect_err(|_| {
+                held().remove(&name);
+            })
+        };
+        match taken {
+            Ok(()) => Ok(Box::new(OsLock { path: name, file, process })),
+            Err(TryLockError::WouldBlock) => {
+                let reason = "another process holds the lock";
+                let source = io::Error::new(io::ErrorKind::WouldBlock, reason);
+                Err(error("lock", path, None, source))
+            }
+            Err(TryLockError::Error(e)) => Err(error("lock", path, None, e)),
+        }
     }
 
     fn free_bytes(&self, dir: &Path) -> IoResult<u64> {
@@ -256,93 +342,6 @@ pub(super) fn is_read_only(path: &Path) -> IoResult<bool> {
 }
 
 impl OsDisk {
-    /// [`Disk::open`], but a new file gets at most these `rights`.
-    pub(super) fn open_for(
-        &self,
-        path: &Path,
-        mode: OpenMode,
-        rights: u32,
-    ) -> IoResult<Arc<dyn File>> {
-        let mut options = OpenOptions::new();
-        options.read(true).mode(rights & FILE_RIGHTS);
-        match mode {
-            OpenMode::Read => {}
-            OpenMode::ReadWrite => drop(options.write(true)),
-            OpenMode::CreateNew => drop(options.write(true).create_new(true)),
-        }
-        let open = || options.open(path);
-        let opened =
-            if mode == OpenMode::Read { open_to_read(path) } else { with_a_descriptor(open) };
-        let file = opened.map_err(|e| error("open", path, None, e))?;
-        // A directory opens for reading and then has a length; say what is wrong here and not at
-        // the first read.
-        let found = file.metadata().map_err(|e| error("stat", path, None, e))?;
-        if found.is_dir() {
-            return Err(error("open", path, None, io::ErrorKind::IsADirectory.into()));
-        }
-        // A pipe or a terminal has the length 0, and would be taken for an empty file.
-        let once = io::ErrorKind::NotSeekable;
-        if !found.is_file() && file.read_at(&mut [0], 0).is_err_and(|e| e.kind() == once) {
-            let why = io::Error::new(once, "a pipe can be read only once: give a file");
-            return Err(error("open", path, None, why));
-        }
-        Ok(Arc::new(OsFile { path: path.to_path_buf(), file }))
-    }
-
-    /// [`Disk::create_dir_all`], but a new directory gets at most these `rights`.
-    pub(super) fn create_dirs_for(&self, dir: &Path, rights: u32) -> IoResult<()> {
-        let parent = parent_of(dir);
-        if dir.as_os_str().is_empty() || parent == dir {
-            return Ok(());
-        }
-        if self.is_dir(dir)? {
-            // The directory's creator may have crashed before it synced the parent. A parent that
-            // cannot be synced belongs to another user or file system, so this process has created
-            // nothing in it.
-            return self
-                .sync_dir(parent)
-                .or_else(|e| if is_foreign(e.kind()) { Ok(()) } else { Err(e) });
-        }
-        self.create_dirs_for(parent, rights)?;
-        match fs::DirBuilder::new().mode(rights).create(dir) {
-            Ok(()) => {}
-            // Another process has created it in the meantime.
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.is_dir(dir)? => {}
-            Err(e) => return Err(error("mkdir", dir, None, e)),
-        }
-        self.sync_dir(parent)
-    }
-
-    /// [`Disk::lock`], but a new lock file gets at most these `rights`.
-    pub(super) fn lock_for(&self, path: &Path, rights: u32) -> IoResult<Box<dyn LockGuard>> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(rights & FILE_RIGHTS)
-            .open(path)
-            .map_err(|e| error("open", path, None, e))?;
-        let name = self.real_path(path);
-        let process = std::process::id();
-        let taken = if held().insert(name.clone(), process) == Some(process) {
-            Err(TryLockError::WouldBlock)
-        } else {
-            file.try_lock().inspect_err(|_| {
-                held().remove(&name);
-            })
-        };
-        match taken {
-            Ok(()) => Ok(Box::new(OsLock { path: name, file, process })),
-            Err(TryLockError::WouldBlock) => {
-                let reason = "another process holds the lock";
-                let source = io::Error::new(io::ErrorKind::WouldBlock, reason);
-                Err(error("lock", path, None, source))
-            }
-            Err(TryLockError::Error(e)) => Err(error("lock", path, None, e)),
-        }
-    }
-
     /// Whether `dir` is a directory; a file of that name is an error.
     fn is_dir(&self, dir: &Path) -> IoResult<bool> {
         match fs::metadata(dir) {

@@ -10,9 +10,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The group keeps the rights that the umask gives it.
-const OWNER_AND_GROUP: u32 = 0o770;
-
 /// The locks that their users have dropped, by their paths.
 type KeptLocks = Arc<Mutex<BTreeMap<PathBuf, Box<dyn LockGuard>>>>;
 
@@ -20,10 +17,17 @@ type KeptLocks = Arc<Mutex<BTreeMap<PathBuf, Box<dyn LockGuard>>>>;
 /// [`GuestDisk::release_locks`].
 #[derive(Debug, Default)]
 pub struct GuestDisk {
+    os: OsDisk,
     kept: KeptLocks,
 }
 
 impl GuestDisk {
+    /// A disk that creates its files like `os`.
+    #[must_use]
+    pub fn new(os: OsDisk) -> Self {
+        Self { os, kept: KeptLocks::default() }
+    }
+
     /// Releases the dropped locks. No job may be running.
     pub fn release_locks(&self) {
         entries(&self.kept).clear();
@@ -52,74 +56,74 @@ impl Drop for Lock {
 
 impl Disk for GuestDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>> {
-        OsDisk.open_for(path, mode, OWNER_AND_GROUP)
+        self.os.open(path, mode)
     }
 
     fn create_dir_all(&self, dir: &Path) -> IoResult<()> {
-        OsDisk.create_dirs_for(dir, OWNER_AND_GROUP)
+        self.os.create_dir_all(dir)
     }
 
     fn lock(&self, path: &Path) -> IoResult<Box<dyn LockGuard>> {
         // The kept lock may belong to a file that has been removed since.
         entries(&self.kept).remove(path);
-        let held = Some((path.to_owned(), OsDisk.lock_for(path, OWNER_AND_GROUP)?));
+        let held = Some((path.to_owned(), self.os.lock(path)?));
         Ok(Box::new(Lock { held, kept: Arc::clone(&self.kept) }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> IoResult<()> {
-        OsDisk.rename(from, to)
+        self.os.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> IoResult<()> {
-        OsDisk.remove(path)
+        self.os.remove(path)
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> IoResult<()> {
-        OsDisk.hard_link(from, to)
+        self.os.hard_link(from, to)
     }
 
     fn remove_dir(&self, dir: &Path) -> IoResult<()> {
-        OsDisk.remove_dir(dir)
+        self.os.remove_dir(dir)
     }
 
     fn list(&self, dir: &Path) -> IoResult<Vec<DirEntry>> {
-        OsDisk.list(dir)
+        self.os.list(dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> IoResult<()> {
-        OsDisk.sync_dir(dir)
+        self.os.sync_dir(dir)
     }
 
     fn free_bytes(&self, dir: &Path) -> IoResult<u64> {
-        OsDisk.free_bytes(dir)
+        self.os.free_bytes(dir)
     }
 
     fn total_bytes(&self, dir: &Path) -> IoResult<Option<u64>> {
-        OsDisk.total_bytes(dir)
+        self.os.total_bytes(dir)
     }
 
     fn is_in_memory(&self, dir: &Path) -> bool {
-        OsDisk.is_in_memory(dir)
+        self.os.is_in_memory(dir)
     }
 
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {
-        OsDisk.free_inodes(dir)
+        self.os.free_inodes(dir)
     }
 
     fn overwrite_in_place(&self, dir: &Path, extension: &str) -> bool {
-        OsDisk.overwrite_in_place(dir, extension)
+        self.os.overwrite_in_place(dir, extension)
     }
 
     fn hold_dir(&self, dir: &Path) -> IoResult<Arc<dyn HeldDir>> {
-        OsDisk.hold_dir(dir)
+        self.os.hold_dir(dir)
     }
 
     fn exists(&self, path: &Path) -> IoResult<bool> {
-        OsDisk.exists(path)
+        self.os.exists(path)
     }
 
     fn real_path(&self, path: &Path) -> PathBuf {
-        OsDisk.real_path(path)
+        self.os.real_path(path)
     }
 }
 
@@ -132,13 +136,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (disk, path) = (GuestDisk::default(), &dir.path().join("LOCK"));
         drop(disk.lock(path).unwrap());
-        assert!(OsDisk.lock(path).is_err());
+        assert!(OsDisk::new().lock(path).is_err());
 
         let again = disk.lock(path).unwrap();
         assert!(disk.lock(path).is_err());
         drop(again);
         disk.release_locks();
-        OsDisk.lock(path).unwrap();
+        OsDisk::new().lock(path).unwrap();
     }
 
     #[test]
@@ -148,6 +152,6 @@ mod tests {
         let lock = disk.lock(path).unwrap();
         disk.remove(path).unwrap();
         drop(lock);
-        OsDisk.lock(path).unwrap();
+        OsDisk::new().lock(path).unwrap();
     }
 }

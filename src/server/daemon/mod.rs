@@ -10,12 +10,10 @@ pub mod system;
 use crate::ServerError;
 use crate::offline::etcd_dir;
 use crate::offline::restore::RestoreArgs;
-use crate::settings::config::{Config, exposure, settings};
+use crate::settings::cautions;
+use crate::settings::config::{exposure, settings};
 use crate::settings::reload::Reloader;
-use crate::settings::sizes::{LEAST_MEMORY, Sizes};
-use beachdb_base::units::show_bytes;
 use beachdb_env::Env;
-use beachdb_node::Logins;
 use region_loop::{Place, Process, RegionLoop, Unopened};
 use regions::Regions;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -89,8 +87,15 @@ pub(crate) fn start(
     let (first, bound) = Unopened::bind(Rc::clone(&system), &reloader, &config.addresses())?;
     let advertised = config.advertised(&bound);
     first.certificates.warn_of_expiry(Duration::from_millis(env.clock.wall_ms().unwrap_or(0)));
-    report_sizes(&config.sizes);
-    warn_of_open_ports(config);
+    log::info!("start: derived its sizes sizes={:?}", config.sizes.to_string());
+    for line in cautions::of(config) {
+        log::warn!("{line}");
+    }
+    if let Some(at) = config.addresses().http.into_iter().find(|at| exposure::is_away(*at)) {
+        log::info!(
+            "start: the HTTP port has no authentication, its pages are read-only and contain no keys or values port=http at={at}"
+        );
+    }
     if cfg!(debug_assertions) {
         log::info!("start: this build is unoptimized and slow, build with --release for real use");
     }
@@ -120,49 +125,4 @@ pub(crate) fn start(
     let place = Place::of_first_region(config, advertised, opening);
     let first = RegionLoop::open(first, &regions, place, reloader)?;
     Ok((regions, Some(first)))
-}
-
-fn warn_of_open_ports(config: &Config) {
-    let auth = config.get(&settings::AUTH);
-    if auth == Logins::Off {
-        log::warn!(
-            "start: authentication is off on this node regardless of the cluster's setting, every client has full access auth=off"
-        );
-    }
-    let addresses = config.addresses();
-    let open = exposure::open_ports(auth, &config.tls, &config.tls_options, &addresses);
-    for (port, at, what) in open {
-        if config.has_etcd_flags() {
-            log::warn!(
-                "start: a port accepts connections without authentication, use https with a trusted CA port={port} at={at}"
-            );
-            continue;
-        }
-        log::warn!(
-            "start: a port accepts connections without authentication, because of --insecure port={port} at={at} what_helps={what:?}"
-        );
-    }
-    if let Some(at) = addresses.http.into_iter().find(|at| exposure::is_away(*at)) {
-        log::info!(
-            "start: the HTTP port has no authentication, its pages are read-only and contain no keys or values port=http at={at}"
-        );
-    }
-}
-
-/// Also warns if the sizes exceed the memory, because the node may then be killed.
-fn report_sizes(sizes: &Sizes) {
-    log::info!("start: derived its sizes sizes={:?}", sizes.to_string());
-    let Some(memory) = sizes.resources.memory.filter(|bytes| *bytes < sizes.memory_bytes()) else {
-        return;
-    };
-    log::warn!(
-        "start: the settings allow more memory than is available, lower --memtable-size, --cache, or --request-memory, or give the \
-         node more memory memory={} needed={} memtables={} cache={} requests={} changes={}",
-        show_bytes(memory),
-        show_bytes(sizes.memory_bytes().max(LEAST_MEMORY)),
-        show_bytes(sizes.memtables_bytes()),
-        show_bytes(sizes.cache),
-        show_bytes(sizes.requests),
-        show_bytes(sizes.changes)
-    );
 }

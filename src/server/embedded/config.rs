@@ -1,15 +1,12 @@
 //! [`ServerConfig`]: the settings of a node inside a program.
 
 use super::EmbeddedError;
-use crate::settings::config::Given;
-use crate::{Logging, Reloader};
-use beachdb_env::Disk;
-use beachdb_env::os::OsClock;
+use crate::settings::config::{Config, Given};
+use beachdb_env::os::OsDisk;
 use beachdb_env::os::special_files::owner_only;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
-use std::sync::Arc;
 use tempfile::TempDir;
 
 const DATA_DIR: &str = "data-dir";
@@ -24,7 +21,8 @@ const TEMPORARY: [(&str, &str); 6] = [
 ];
 
 /// The settings of a [`Server`](super::Server). They have the names, values, and defaults of
-/// `beachd`'s flags. Environment variables and the settings of the log have no effect.
+/// `beachd`'s flags. Environment variables and the settings of the log have no effect. Relative
+/// paths are resolved once, when the node starts.
 ///
 /// ```
 /// use beachdb_server::ServerConfig;
@@ -64,10 +62,7 @@ impl ServerConfig {
     }
 
     /// Checks the settings. Without a data directory, it also creates a temporary one.
-    pub(super) fn load(
-        mut self,
-        disk: Arc<dyn Disk>,
-    ) -> Result<(Reloader, Option<TempDir>), EmbeddedError> {
+    pub(super) fn load(mut self) -> Result<(Given, Config, Option<TempDir>), EmbeddedError> {
         let mut temporary = None;
         if !self.settings.contains_key(DATA_DIR) {
             let dir =
@@ -82,21 +77,23 @@ impl ServerConfig {
             OsString::from_iter([OsStr::new(&format!("--{name}=")), value])
         };
         let words = std::iter::once("beachd".into()).chain(self.settings.iter().map(flag));
-        let (_, given) = Given::read_flags(&Vec::from_iter(words)).map_err(|error| {
+        let (_, mut given) = Given::read_flags(&Vec::from_iter(words)).map_err(|error| {
             // The usage of the program follows.
             let text = error.to_string();
             let problem = text.split("\n\nUsage:").next().unwrap_or_default();
             EmbeddedError::Settings(problem.trim_start_matches("error: ").trim_end().to_owned())
         })?;
-        let loaded = given.load(&*disk);
+        let disk = OsDisk::new();
+        given.resolve_paths(&disk).map_err(|error| {
+            EmbeddedError::Settings(format!("cannot resolve a relative path: {error}"))
+        })?;
+        let loaded = given.load(&disk);
         let mut config =
             loaded.map_err(|problems| EmbeddedError::Settings(problems.to_string()))?;
         for warning in config.warnings() {
             log::warn!("start: a setting looks like a mistake reason={warning:?}");
         }
         config.sizes.is_temporary = temporary.is_some();
-
-        let logging = Logging::unused(Arc::new(OsClock::new()));
-        Ok((Reloader::new(given, config, logging, disk), temporary))
+        Ok((given, config, temporary))
     }
 }

@@ -52,6 +52,12 @@ impl Progress {
 }
 
 impl Guest {
+    /// Its new files are private, as those of `beachd` are.
+    pub fn new(data_dir: &std::path::Path) -> Self {
+        let os = beachdb_env::os::OsDisk::private_like(&data_dir.join("IDENTITY"));
+        Self { disk: Arc::new(GuestDisk::new(os)), ..Self::default() }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -13,8 +13,8 @@ use crate::daemon::region_loop::Process;
 use crate::offline::etcd_dir;
 use crate::settings::config::settings;
 use crate::settings::process;
-use crate::{Reloader, ServerError, daemon};
-use beachdb_env::os::Thread;
+use crate::{Logging, Reloader, ServerError, daemon};
+use beachdb_env::os::{OsClock, Thread};
 use guest::{Guest, Progress};
 use std::fmt;
 use std::net::SocketAddr;
@@ -84,8 +84,10 @@ impl Server {
     /// A setting is wrong, a port is in use, or the directory is locked or damaged. No thread,
     /// port, or lock remains.
     pub fn start(config: ServerConfig) -> Result<Self, EmbeddedError> {
-        let guest = Arc::new(Guest::default());
-        let (reloader, temporary_dir) = config.load(guest.disk.clone())?;
+        let (given, config, temporary_dir) = config.load()?;
+        let guest = Arc::new(Guest::new(&config.data_dir()));
+        let logging = Logging::unused(Arc::new(OsClock::new()));
+        let reloader = Reloader::new(given, config, logging, guest.disk.clone());
         etcd_dir::check_start(&*guest.disk, reloader.config())
             .map_err(|why| EmbeddedError::Settings(why.to_string()))?;
 

@@ -130,19 +130,26 @@ impl Certificates {
 
     /// Logs the certificates that have expired or will expire soon. `now` counts from 1970.
     pub fn warn_of_expiry(&self, now: Duration) {
+        for (level, line) in self.expiry_warnings(now) {
+            log::log!(level, "{line}");
+        }
+    }
+
+    pub(crate) fn expiry_warnings(&self, now: Duration) -> Vec<(log::Level, String)> {
+        let mut warnings = Vec::new();
         for (port, not_after_s) in self.expiry() {
             let left_s = not_after_s.saturating_sub(now.as_secs());
             let days = left_s / DAY_S;
+            let advice = format!("replace it and send SIGHUP port={port}");
             if left_s == 0 {
-                log::error!(
-                    "tls: a certificate has expired, replace it and send SIGHUP port={port}"
-                );
+                warnings
+                    .push((log::Level::Error, format!("tls: a certificate has expired, {advice}")));
             } else if days < WARN_DAYS {
-                log::warn!(
-                    "tls: a certificate expires soon, replace it and send SIGHUP port={port} days={days}"
-                );
+                let warning = format!("tls: a certificate expires soon, {advice} days={days}");
+                warnings.push((log::Level::Warn, warning));
             }
         }
+        warnings
     }
 }
 

@@ -22,6 +22,7 @@ use beachdb_env::os::special_files::{read_link, write_link};
 use beachdb_env::{DirEntry, Disk, Random};
 use beachdb_node::internal::has_data_besides;
 use location::Location;
+pub(crate) use location::resolve;
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -88,17 +88,28 @@ impl<'a> Budget<'a> {
     /// The configured number of connections, or fewer if the descriptors do not suffice for them,
     /// the log segments, and the sstables. Regions share the descriptors.
     pub fn connections(self, descriptors: u64) -> usize {
-        let wanted = self.config.get(&settings::MAX_CONNECTIONS);
+        if let Some(line) = self.descriptor_warning(descriptors) {
+            log::warn!("{line}");
+        }
+        self.connection_room(descriptors).min(self.config.get(&settings::MAX_CONNECTIONS))
+    }
+
+    fn connection_room(self, descriptors: u64) -> usize {
         let descriptors = descriptors / self.regions;
         let reserved = RESERVED_DESCRIPTORS.min(descriptors / 4);
-        let room = usize::try_from(descriptors - reserved).unwrap_or(usize::MAX).max(1);
-        if room < wanted {
-            log::warn!(
+        usize::try_from(descriptors - reserved).unwrap_or(usize::MAX).max(1)
+    }
+
+    /// The warning for an open-file limit that does not allow all connections.
+    pub fn descriptor_warning(self, descriptors: u64) -> Option<String> {
+        let wanted = self.config.get(&settings::MAX_CONNECTIONS);
+        let (room, files) = (self.connection_room(descriptors), descriptors / self.regions);
+        (room < wanted).then(|| {
+            format!(
                 "start: the limit of open files is too low for --max-connections, raise `ulimit -n` or lower --max-connections \
-                 files={descriptors} room_for={room} wanted={wanted}"
-            );
-        }
-        room.min(wanted)
+                 files={files} room_for={room} wanted={wanted}"
+            )
+        })
     }
 
     /// The number of sstables that a region may keep open. They get all descriptors that its

@@ -1,6 +1,7 @@
 //! The settings: their sources, their reload, the start plan, and the share of each region.
 
 pub mod budget;
+pub(crate) mod cautions;
 pub mod config;
 pub mod etcd_flags;
 pub mod process;

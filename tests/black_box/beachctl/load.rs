@@ -5,8 +5,10 @@ use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::path::Path;
-use testkit::{Ability, skip, wait_until};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Lines};
+use std::process::Child;
+use testkit::{Ability, skip};
 
 const UNICODE_DATA: &str = "/usr/share/unicode/UnicodeData.txt";
 
@@ -16,8 +18,8 @@ fn load_keeps_the_order_names_bad_lines_and_resumes() {
     // One key many times: the last line must win, however the batches are cut and pipelined.
     let text: String = (0..5000).map(|i| format!("k{}\t{i}\n", i % 7)).collect();
     let file = write(&daemon.scratch().join("many.tsv"), &text);
-    let loaded =
-        daemon.ctl(&["load", "--tsv", "--batch-lines", "3", "--pipeline", "64", &file]).ok();
+    let load = ["load", "--tsv", "--keep-last", "--batch-lines", "3", "--pipeline", "64", &file];
+    let loaded = daemon.ctl(&load).ok();
     assert!(loaded.starts_with("loaded 5000 lines in 1667 batches"), "{loaded}");
     let mut expected = BTreeMap::new();
     for i in 0..5000 {
@@ -30,37 +32,13 @@ fn load_keeps_the_order_names_bad_lines_and_resumes() {
     let ran = daemon.ctl(&["--json", "load", "--tsv", &bad]);
     assert_eq!(ran.code, Some(1));
     assert!(ran.stderr.contains("line 3: no tab"), "{ran:?}");
-    assert!(ran.stderr.contains("lines 1 to 2 are acknowledged"), "{ran:?}");
-    assert!(ran.stderr.contains("--resume-from 3"), "{ran:?}");
-    let document: Value = serde_json::from_str(&ran.stdout).unwrap();
-    assert_eq!(
-        (&document["acknowledged_through"], &document["resume_from"]),
-        (&2.into(), &3.into())
-    );
+    assert_eq!(daemon.ctl(&["scan", "--prefix", "x"]).ok(), "", "nothing is written");
     daemon.ctl(&["load", "--tsv", "--resume-from", "4", &bad]).ok();
-    assert_eq!(daemon.ctl(&["scan", "--prefix", "x"]).ok(), "x1\t1\nx2\t2\nx4\t4\n");
+    assert_eq!(daemon.ctl(&["scan", "--prefix", "x"]).ok(), "x4\t4\n");
 
     daemon.ctl_with(&["load", "--tsv", "--escapes", "-"], b"y\\x00\t\\x09\nyz\tend").ok();
     assert_eq!(daemon.ctl(&["scan", "--prefix", "y"]).ok(), "y\\x00\t\\x09\nyz\tend\n");
     assert!(daemon.ctl_with(&["load", "--tsv", "-"], b"").ok().starts_with("loaded 0 lines"));
-}
-
-#[test]
-fn load_warns_before_it_writes() {
-    let dir = tempfile::tempdir().unwrap();
-    let text = "a\t1\nb\t2\tx\na\tZ\\xc3\\xbcrich\n";
-    let file = write(&dir.path().join("rows.tsv"), text);
-    // A file is checked as a whole, even if the load ends at its first line. The lines of a pipe
-    // are checked with their batch.
-    for (input, lines, stdin) in [(file.as_str(), "1", ""), ("-", "3", text)] {
-        let denied = ErrorReply::new(ErrorCode::PermissionDenied, Effect::NotApplied, "scripted");
-        let endpoint = serve(move |_| Some(Response::Error(denied.clone())));
-        let load = ["--endpoints", &endpoint, "load", "--tsv", "--pipeline", "1", "--batch-lines"];
-        let ran = super::beachctl(&[&load[..], &[lines, input]].concat(), stdin.as_bytes());
-        for remark in ["line 2 has more than two", "line 3 has the same key", "use --escapes"] {
-            assert_eq!(ran.stderr.matches(remark).count(), 1, "{ran:?}");
-        }
-    }
 }
 
 /// A load retries after a refusal, however long it has waited for its input.
@@ -118,12 +96,35 @@ fn unicode_data_comes_back_by_range_and_by_prefix() {
     assert_eq!(daemon.ctl(&["get", "1F30A"]).ok(), format!("{}\n", rows["1F30A"]));
 }
 
-/// The last line that the acknowledgement log says is durable; whole lines only.
-fn acknowledged_through(log: &Path) -> u64 {
-    let text = std::fs::read_to_string(log).unwrap_or_default();
-    let whole = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
-    let last = whole.lines().last().and_then(|l| l.split('\t').nth(1));
-    last.map_or(0, |n| n.parse().expect("a line number"))
+/// The `--ack-log` of a running load. It is a pipe, so the load cannot run more than about 3,000
+/// batches ahead of the test.
+struct AckLog {
+    lines: Lines<BufReader<File>>,
+    /// The first and last line, and the first and last sequence number of each batch.
+    batches: Vec<Vec<u64>>,
+}
+
+impl AckLog {
+    fn of_load(daemon: &Beachd, args: &[&str]) -> (Child, AckLog) {
+        let path = daemon.scratch().join("acknowledged");
+        assert!(testkit::program("mkfifo").arg(&path).status().unwrap().success());
+        let child = daemon.ctl_spawn(&[args, &["--ack-log", path.to_str().unwrap()]].concat());
+        let lines = BufReader::new(File::open(&path).unwrap()).lines();
+        (child, AckLog { lines, batches: Vec::new() })
+    }
+
+    /// Reads until `line` is acknowledged, or the load has ended. Returns the last such line.
+    fn read_through(&mut self, line: u64) -> u64 {
+        for text in self.lines.by_ref() {
+            let batch: Vec<u64> = text.unwrap().split('\t').map(|n| n.parse().unwrap()).collect();
+            let enough = batch[1] >= line;
+            self.batches.push(batch);
+            if enough {
+                break;
+            }
+        }
+        self.batches.last().map_or(0, |batch| batch[1])
+    }
 }
 
 #[test]
@@ -132,25 +133,12 @@ fn every_acknowledged_line_survives_a_kill_in_mid_load() {
     let Some((tsv, rows)) = unicode_data() else { return };
     let mut daemon = Beachd::start();
     let file = write(&daemon.scratch().join("unicode.tsv"), &tsv);
-    let log = daemon.scratch().join("acknowledged");
-    let load = [
-        "--json",
-        "--timeout",
-        "20s",
-        "load",
-        "--tsv",
-        "--batch-lines",
-        "5",
-        "--pipeline",
-        "16",
-        "--ack-log",
-        log.to_str().unwrap(),
-        "-",
-    ];
-    let (child, the_rest) = daemon.ctl_spawn_fed(&load, &tsv);
-    wait_until("a part of the load", || acknowledged_through(&log) >= 2000);
+    let load = ["--json", "--timeout", "20s", "load", "--tsv", &file];
+    let load = [&load[..], &["--batch-lines", "5", "--pipeline", "16"]].concat();
+    let (child, mut log) = AckLog::of_load(&daemon, &load);
+    assert_eq!(log.read_through(2000), 2000);
     daemon.kill();
-    drop(the_rest);
+    let logged = log.read_through(u64::MAX);
     let output = child.wait_with_output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -158,7 +146,7 @@ fn every_acknowledged_line_survives_a_kill_in_mid_load() {
     let code = if document["error"]["effect"] == "unknown" { 4 } else { 3 };
     assert_eq!(output.status.code(), Some(code), "{document}{stderr}");
     let acknowledged = document["acknowledged_through"].as_u64().unwrap();
-    assert_eq!(acknowledged, acknowledged_through(&log), "{document}");
+    assert_eq!(acknowledged, logged, "{document}");
     assert_eq!(document["resume_from"], acknowledged + 1);
     assert!(stderr.contains(&format!("--resume-from {}", acknowledged + 1)), "{stderr}");
 
@@ -191,48 +179,37 @@ fn every_acknowledged_line_survives_a_kill_in_mid_load() {
 #[ignore = "long"]
 fn a_load_exactly_once_goes_on_through_a_kill_and_applies_each_line_once() {
     let mut daemon = Beachd::start();
-    let text: String = (0..6000).map(|i| format!("k{}\t{i}\n", i % 7)).collect();
-    let log = daemon.scratch().join("acknowledged");
-    let log_arg = log.to_str().unwrap();
-    let load = ["--json", "--exactly-once", "--timeout", "60s", "load", "--tsv", "-"];
-    let load = [&load[..], &["--batch-lines", "10", "--ack-log", log_arg]].concat();
-    let (child, the_rest) = daemon.ctl_spawn_fed(&load, &text);
-    for kills in 1..=2 {
-        wait_until("a part of the load", || acknowledged_through(&log) >= 300 * kills);
+    let text: String = (0..100_000).map(|i| format!("k{}\t{i}\n", i % 7)).collect();
+    let file = write(&daemon.scratch().join("many.tsv"), &text);
+    let load = ["--json", "--exactly-once", "--timeout", "60s", "load", "--tsv", &file];
+    let load = [&load[..], &["--batch-lines", "10", "--keep-last"]].concat();
+    let (child, mut log) = AckLog::of_load(&daemon, &load);
+    for line in [300, 50_000] {
+        assert_eq!(log.read_through(line), line);
         daemon.kill();
         daemon.restart();
     }
-    drop(the_rest);
+    log.read_through(u64::MAX);
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
     let field = |name: &str| document[name].as_u64().unwrap();
     assert_eq!(
         (field("lines"), field("batches"), field("acknowledged_through")),
-        (6000, 600, 6000)
+        (100_000, 10_000, 100_000)
     );
     // Every operation that is applied takes a number. Between two batches there are but the
     // session's own rows: a batch that was applied twice would have taken ten more.
-    let numbers: Vec<Vec<u64>> = std::fs::read_to_string(&log)
-        .unwrap()
-        .lines()
-        .map(|line| line.split('\t').map(|n| n.parse().unwrap()).collect())
-        .collect();
-    assert_eq!(numbers.len(), 600);
-    for pair in numbers.windows(2) {
+    assert_eq!(log.batches.len(), 10_000);
+    for pair in log.batches.windows(2) {
         assert_eq!(pair[0][1] + 1, pair[1][0], "every line, in order");
         assert!(pair[1][2] - pair[0][3] < 10, "{pair:?}");
     }
-    let last: BTreeMap<_, _> = (0..6000).map(|i| (format!("k{}", i % 7), i)).collect();
+    let last: BTreeMap<_, _> = (0..100_000).map(|i| (format!("k{}", i % 7), i)).collect();
     let shown: String = last.iter().map(|(k, v)| format!("{k}\t{v}\n")).collect();
     assert_eq!(daemon.ctl(&["scan"]).ok(), shown, "the last line of each key wins");
 
-    let bad = write(&daemon.scratch().join("bad.tsv"), "x1\t1\nno tab here\n");
-    let ran = daemon.ctl(&["--exactly-once", "load", "--tsv", &bad]);
-    assert_eq!(ran.code, Some(1));
-    assert!(ran.stderr.contains("lines 1 to 1 are acknowledged"), "{ran:?}");
-    assert!(ran.stderr.contains("--resume-from 2"), "{ran:?}");
-    let both = daemon.ctl(&["--exactly-once", "load", "--tsv", "--pipeline", "4", &bad]);
+    let both = daemon.ctl(&["--exactly-once", "load", "--tsv", "--pipeline", "4", &file]);
     assert_eq!(both.code, Some(2), "{both:?}");
     assert!(both.stderr.contains("remove --pipeline"), "{both:?}");
 }

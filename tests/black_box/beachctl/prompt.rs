@@ -95,21 +95,22 @@ fn history_is_saved_without_secrets() {
     let token = daemon.ctl(&["user", "add", "ada"]).ok();
     let Some(mut dialog) = Dialog::open(&daemon) else { return };
     dialog.press(&paste("put tide high\n put db/pw sesame"), &["OK seq=", "OK seq=", PROMPT]);
-    for secret in ["put db/Password sesame", " put k sesame", &format!("put k {}", token.trim())] {
+    dialog.press("del ebb\r", &["OK seq=", PROMPT]);
+    for secret in ["del db/Password", " del k", &format!("del {}", token.trim())] {
         dialog.press(&format!("{secret}\r"), &["OK seq=", PROMPT]);
     }
     dialog.press("auth ada sesame\r", &["unrecognized", PROMPT]);
     dialog.press("frame encode AUTH ada sesame\r", &["\n", PROMPT]);
     dialog.quit();
     let file = daemon.scratch().join(".local/state/beachctl/history");
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\nput tide high\n");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\ndel ebb\n");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
-    daemon.ctl(&["del", "tide"]).ok();
+    daemon.ctl(&["put", "ebb", "low"]).ok();
     let mut dialog = Dialog::open(&daemon).unwrap();
     dialog.press(&format!("{UP}\r"), &["OK seq=", PROMPT]);
     dialog.quit();
-    assert_eq!(daemon.ctl(&["get", "tide"]).ok(), "high\n");
+    assert_eq!(daemon.ctl(&["get", "ebb"]).code, Some(1));
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn row_is_stored_changed_and_deleted() {
     let row = "{\"c\": 17.50, \"wind\": 4, \"zip\": \"0150\"}\n";
     assert_eq!(table(&daemon, "get readings oslo 1719878400").ok(), row);
     let key = r"readings/oslo\x00\x00\x80\x00\x00\x00\x66\x83\x43\x00";
-    assert_eq!(daemon.ctl(&["get", key]).ok(), row);
+    assert_eq!(daemon.ctl(&["get", "--escapes", key]).ok(), row);
     assert_eq!(table(&daemon, "describe readings").ok(), "readings\tstation:text,at:int\n");
 
     table(&daemon, "put readings oslo 1719878400 {} --if-absent").fails(1, "nothing was written");
@@ -226,8 +226,8 @@ fn hidden_characters_are_escaped_for_people() {
     let csv = format!("k{text},c{text}\nr{text},ü{text}\nr{text}, ü{text}\n");
     let file = write(&daemon.scratch().join("rows.csv"), &csv);
     for words in [
-        &format!("load t {file} --dry-run"),
-        &format!("load t {file}"),
+        &format!("load t {file} --dry-run --keep-last"),
+        &format!("load t {file} --keep-last"),
         &format!("load t {file} --columns a,b"),
         &format!("get t missing{text}"),
         "get t too many",
@@ -240,7 +240,7 @@ fn hidden_characters_are_escaped_for_people() {
         assert!(shown.contains("202e") && !shown.contains(hidden), "{words}: {shown:?}");
     }
     for words in [
-        &format!("load t {file} --dry-run --json"),
+        &format!("load t {file} --dry-run --keep-last --json"),
         &format!("get t r{text}"),
         &format!("get t r{text} --json"),
         "scan t --ndjson",

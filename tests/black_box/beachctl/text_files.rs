@@ -39,7 +39,7 @@ fn tsv_is_the_same_data_however_it_was_saved() {
         assert!(loaded.starts_with("loaded 2 lines in 1 batches"), "{name}: {loaded}");
         let found = daemon.ctl(&["scan"]).ok();
         assert_eq!(found, "city/k\\xc3\\xb6ln\tDom, Rhein\ncity/oslo\tNorway\n", "{name}");
-        daemon.ctl(&["delete-range", "", ""]).ok();
+        daemon.ctl(&["delete-range", "", "", "--open-start", "--open-end"]).ok();
     };
     let text = "city/köln\tDom, Rhein\ncity/oslo\tNorway\n";
     for (name, bytes) in saved(text) {
@@ -47,6 +47,7 @@ fn tsv_is_the_same_data_however_it_was_saved() {
     }
     let (first, last) = text.split_at(text.find('\n').unwrap() + 1);
     check("joined", format!("\u{feff}{first}\u{feff}{last}").as_bytes(), &[]);
+    check("lone returns", text.replace('\n', "\r").as_bytes(), &[]);
     check("empty rows", format!("\t\r\n{first}\t\n{last}").as_bytes(), &[]);
     check("titles", format!("KEY\tVALUE\r\n{text}").as_bytes(), &["--skip-header"]);
     let quoted = text.replace("Dom, Rhein", "\"Dom, Rhein\"");
@@ -54,13 +55,12 @@ fn tsv_is_the_same_data_however_it_was_saved() {
 
     // Nothing is guessed.
     let file = write_bytes(&path, b"k\xf6ln\t1\n");
-    let ran = daemon.ctl(&["load", "--tsv", &file]);
-    assert!(ran.stderr.contains("line 1 is not UTF-8"), "{ran:?}");
-    daemon.ctl(&["del", "k\\xf6ln"]).ok();
-    let file = write(&path, "KEY\tVALUE\nk\t\"v\"\n");
-    let ran = daemon.ctl(&["load", "--tsv", &file]);
-    assert!(ran.stderr.contains("line 2 has quotes") && ran.stderr.contains("--quoted"), "{ran:?}");
-    assert_eq!(daemon.ctl(&["scan"]).ok(), "KEY\tVALUE\nk\t\"v\"\n");
+    daemon.ctl(&["load", "--tsv", &file]).fails(1, "--encoding");
+    let file = write(&path, "KEY\tVALUE\nk\tv\n");
+    daemon.ctl(&["load", "--tsv", &file]).fails(1, "--skip-header");
+    let file = write(&path, "k\t\"v\"\n");
+    daemon.ctl(&["load", "--tsv", &file]).fails(1, "--quoted");
+    assert_eq!(daemon.ctl(&["scan"]).ok(), "");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn tsv_of_another_form_is_refused_before_anything_is_written() {
         (&utf32, "UTF-32"),
         (b"PK\x03\x04\x14\0\x06\0a\tb\n", "workbook"),
         (b"\x1f\x8b\x08\0a\tb\n", "gunzip"),
-        (b"a\t1\rb\t2\r", "carriage returns alone"),
+        (b"a\t1\rb\t2\nc\t3\r", "different kinds of line ends"),
         (b"a;1\r\nb;2\r\n", "CSV"),
     ] {
         let ran = daemon.ctl(&["load", "--tsv", &write_bytes(&path, bytes)]);
@@ -94,16 +94,17 @@ fn utf16_load_resumes_by_line() {
     let load = ["load", "--tsv", "--skip-header", "--batch-lines", "20", "--json", &file];
     let ran = daemon.ctl(&[&load[..], &["--ack-log", log.to_str().unwrap()]].concat());
     assert!(ran.code == Some(1) && ran.stderr.contains("line 33: no tab"), "{ran:?}");
-    let document: Value = serde_json::from_str(&ran.stdout).unwrap();
-    assert_eq!(
-        (&document["lines"], &document["acknowledged_through"], &document["resume_from"]),
-        (&30.into(), &32.into(), &33.into())
-    );
+    assert_eq!(daemon.ctl(&["scan", "--count"]).ok(), "0\n");
+
+    write_bytes(file.as_ref(), &utf16(&bad.replace("no tab", ""), false));
+    let rest = ["--resume-from", "13", "--ack-log", log.to_str().unwrap()];
+    let document: Value =
+        serde_json::from_str(&daemon.ctl(&[&load[..], &rest].concat()).ok()).unwrap();
+    assert_eq!((&document["lines"], &document["acknowledged_through"]), (&21.into(), &34.into()));
     let log = std::fs::read_to_string(log).unwrap();
     let lines: Vec<_> = log.lines().map(|l| l.split('\t').take(2).collect::<Vec<_>>()).collect();
-    assert_eq!(lines, [["3", "22"], ["23", "32"]]);
-    daemon.ctl(&[&load[..], &["--resume-from", "34"]].concat()).ok();
-    assert_eq!(daemon.ctl(&["scan", "--count"]).ok(), "31\n");
+    assert_eq!(lines, [["13", "32"], ["34", "34"]]);
+    assert_eq!(daemon.ctl(&["scan", "--count"]).ok(), "21\n");
 }
 
 #[test]
@@ -117,7 +118,7 @@ fn batches_and_scripts_are_the_same_however_they_were_saved() {
             daemon.ctl_with(args, input).ok();
             let found = daemon.ctl(&["scan"]).ok();
             assert_eq!(found, "b\tx1\nk\\xc3\\xb6ln\tfine sand\n", "{name} {args:?}");
-            daemon.ctl(&["delete-range", "", ""]).ok();
+            daemon.ctl(&["delete-range", "", "", "--open-start", "--open-end"]).ok();
         }
     }
 }

@@ -53,9 +53,9 @@ fn users_are_added_log_in_and_may_do_what_was_granted() {
     refused(&ctl_as(&daemon, "app", &["user", "list"]), "app is not an admin");
 
     ctl_as(&daemon, "root", &["user", "grant", "app", "more/", "--write"]).ok();
-    // The reply lists the remaining grants, because a grant that does not exist is revoked without
-    // an error.
-    let mistyped = ctl_as(&daemon, "root", &["user", "revoke", "app", "shared"]).ok();
+    let mistyped = ctl_as(&daemon, "root", &["user", "revoke", "app", "shared"]);
+    assert_eq!(mistyped.code, Some(1));
+    let mistyped = mistyped.stderr;
     assert!(mistyped.contains(r#"remaining grants: read and write "app/""#), "{mistyped}");
     assert!(mistyped.contains(r#"read "shared/""#), "{mistyped}");
     ctl_as(&daemon, "root", &["user", "revoke", "app", "shared/"]).ok();

@@ -22,7 +22,7 @@ fn json_has_the_exact_text_and_bytes() {
     let document = &json_lines(daemon.ctl(&["--json", "get", "ö"]))[0];
     let values = (&document["value"], &document["base64"]);
     assert_eq!(values, (&"K\\xc3\\xb6ln".into(), &"S8O2bG4=".into()));
-    daemon.ctl(&["put", "b", "\\xff\\x00"]).ok();
+    daemon.ctl(&["put", "--escapes", "b", "\\xff\\x00"]).ok();
     let document = &json_lines(daemon.ctl(&["--json", "get", "b"]))[0];
     assert_eq!((&document["base64"], document.get("text")), (&"/wA=".into(), None), "{document}");
     let missing = daemon.ctl(&["--json", "mget", "x"]);
@@ -55,10 +55,10 @@ fn raw_keys_and_values_are_exactly_as_typed() {
     let (key, value) = ("C:\\temp\\x", "{\"a\":\"b\\n\\u00e9\"}");
     daemon.ctl(&["put", "--raw", key, value]).ok();
     assert_eq!(daemon.ctl(&["get", "--raw", key]).ok(), format!("{value}\n"));
-    assert_eq!(daemon.ctl(&["get", "C:\\\\temp\\\\x"]).ok(), format!("{value}\n"));
+    assert_eq!(daemon.ctl(&["get", "--escapes", "C:\\\\temp\\\\x"]).ok(), format!("{value}\n"));
     assert_eq!(daemon.ctl(&["mget", "--raw", key]).ok().lines().count(), 1);
     assert_eq!(daemon.ctl(&["scan", "--raw", "--prefix", "C:\\t", "--count"]).ok(), "1\n");
-    let bad = daemon.ctl(&["put", "k", "C:\\dir"]);
+    let bad = daemon.ctl(&["put", "C:\\dir", "v"]);
     assert!(bad.code == Some(2) && bad.stderr.contains("--raw"), "{bad:?}");
     daemon.ctl(&["del", "--raw", key]).ok();
     assert_eq!(daemon.ctl(&["scan"]).ok(), "");
@@ -157,7 +157,6 @@ fn terminal_shows_letters_as_text() {
         ("user list", r"eve\u{202e}"),
         ("--json usage", r"a\u202e"),
         ("--json scan", r"東京\u202e\u001b"),
-        ("keys Köln*", "no key begins with \"Köln*\""),
     ] {
         let Some(shown) = on_terminal(&daemon, command, "xterm", "") else { return };
         assert!(shown.contains(expected), "{command}: {shown:?}");

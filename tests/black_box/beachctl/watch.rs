@@ -75,10 +75,9 @@ fn watch_prints_each_change_once_over_a_crash_until_a_signal() {
     daemon.restart();
     let txn = "put job/2 a; put job/3 b; put other 2";
     daemon.ctl_with(&["txn", "-"], txn.as_bytes()).ok();
-    let range = seq(daemon.ctl(&["delete-range", "a", "job/3"]));
+    let range = seq(daemon.ctl(&["delete-range", "a", "job/2"]));
     let txn = range - 1;
-    let expected =
-        format!("{txn}\tput\tjob/2\ta\n{txn}\tput\tjob/3\tb\n{range}\tdelrange\tjob/\tjob/3\n");
+    let expected = format!("{txn}\tput\tjob/2\ta\n{txn}\tput\tjob/3\tb\n{range}\tdel\tjob/0\n");
     assert_eq!(watch.lines(3), expected);
 
     // Not SIGINT: a test that runs in the background of a script ignores it, and so do its

@@ -2,13 +2,17 @@
 
 use super::{HOUR, assert_refused, options, puts};
 use crate::certs::Authority;
+use crate::leases::proxy::Proxy;
 use crate::users::{guarded, token};
+use beachdb_base::access::AccessChange;
+use beachdb_client::Effect;
 use beachdb_client::aio::Client;
 use beachdb_client::{
     ClientError, ClientOptions, ClientTls, ErrorCode, Expect, LeaseState, Login, OpResult,
     ScanOptions, WatchOptions,
 };
 use beachdb_env::os::OsDisk;
+use beachdb_proto::Opcode;
 use std::time::Duration;
 use testkit::cluster::Cluster;
 use testkit::{Beachd, Daemon, PATIENCE};
@@ -197,7 +201,7 @@ async fn watches_delay_no_other_call() {
 
 /// Guarantee: K2
 #[test]
-fn client_outlives_its_clusters_but_handles_do_not() {
+fn client_waits_for_its_first_cluster_and_refuses_the_second() {
     let mut cluster = Cluster::prepared(1);
     let runtime = Runtime::new().unwrap();
     let _inside = runtime.enter();
@@ -215,9 +219,117 @@ fn client_outlives_its_clusters_but_handles_do_not() {
     cluster.form();
 
     runtime.block_on(async {
-        client.put_if("k", "new", Expect::Absent).await.unwrap();
+        assert_refused(client.put_if("k", "new", Expect::Absent).await, ErrorCode::WrongCluster);
         assert_refused(watch.next().await.unwrap(), ErrorCode::WrongCluster);
         assert_refused(lock.verify().await, ErrorCode::WrongCluster);
         assert_eq!(lock.lease().wait_lost().await, LeaseState::Ended);
     });
+}
+
+/// The first attempt of the second put is lost, so it cannot give up its sequence number.
+/// Guarantee: K8
+/// Guarantee (client): K8
+#[tokio::test]
+async fn refused_writes_block_no_other_write() {
+    let node = Beachd::start();
+    let proxy = Proxy::to(&node.listen);
+    let client = client(&proxy.listen);
+    client.put("first", "").await.unwrap();
+    let alarm = AccessChange::Alarm { member: 1, on: true };
+    testkit::client(&node.listen).change_users(&alarm).unwrap();
+
+    for loses_reply in [false, true] {
+        if loses_reply {
+            proxy.lose_reply_to(Opcode::Put);
+        }
+        let (patient, before) = (client.with_timeout(HOUR), proxy.count(Opcode::Put));
+        let put = tokio::spawn(async move { patient.put("refused", "").await });
+        while proxy.count(Opcode::Put) < before + 2 {
+            client.get("first").await.unwrap();
+        }
+        for _ in 0..300 {
+            client.delete("absent").await.unwrap();
+        }
+        assert!(!put.is_finished());
+        put.abort();
+    }
+}
+
+/// Guarantee: K6
+#[tokio::test]
+async fn retry_reports_the_refusal_that_its_session_has_stored() {
+    let node = Beachd::start();
+    let proxy = Proxy::to(&node.listen);
+    let client = client(&proxy.listen);
+    let mut blocking = testkit::client(&proxy.listen);
+    let mut session = blocking.session().unwrap();
+
+    let ended = beachdb_client::LeaseId(7);
+    for (txn, code) in [
+        (client.txn().put_with_lease("k", "", ended), ErrorCode::LeaseNotFound),
+        (client.txn().update("k", ""), ErrorCode::KeyNotFound),
+    ] {
+        let txn = txn.build();
+        proxy.lose_reply_to(Opcode::Txn);
+        let first = client.commit(&txn).await.unwrap_err();
+        proxy.lose_reply_to(Opcode::Txn);
+        for error in [first, session.commit(&txn).unwrap_err()] {
+            assert_eq!((error.code(), error.effect()), (Some(code), Effect::NotApplied));
+        }
+    }
+    assert_eq!(proxy.count(Opcode::Txn), 8);
+}
+
+/// Guarantee: K4
+#[test]
+fn calls_end_whatever_became_of_their_runtime() {
+    let node = Beachd::start();
+    let own = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (client, lease) = own.block_on(async {
+        let client = client(&node.listen);
+        let lease = client.lease(HOUR).await.unwrap();
+        (client.with_timeout(Duration::from_millis(10)), lease)
+    });
+    let other = Runtime::new().unwrap();
+    let fails = || {
+        other.block_on(async {
+            assert_eq!(client.get("k").await.unwrap_err().effect(), Effect::NotApplied);
+            assert_eq!(client.put("k", "").await.unwrap_err().effect(), Effect::Unknown);
+            client.lock("job", HOUR).await.unwrap_err();
+            client.wait_for_cleanup().await;
+        });
+    };
+
+    fails();
+    drop(own);
+    fails();
+    assert_eq!(other.block_on(lease.wait_lost()), LeaseState::Ended);
+}
+
+/// Guarantee: K9
+/// Guarantee (client): K9
+#[tokio::test]
+async fn clients_follow_a_renewed_certificate_and_a_replaced_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let listen = testkit::reserve_address().to_string();
+    let start = || {
+        let ca = Authority::new(dir.path(), "ca");
+        let (server, own) = (ca.issue("server", &["127.0.0.1"]), ca.issue("app", &["app"]));
+        let [cert, key, file] = [&server.cert, &server.key, &ca.file].map(|f| f.to_str().unwrap());
+        let flags =
+            ["--listen", &listen, "--tls-cert", cert, "--tls-key", key, "--tls-client-ca", file];
+        (Daemon::start(&dir.path().join("data"), &flags), ca.file, own)
+    };
+    let (node, ca, own) = start();
+    let tls = Some(ClientTls::load(&OsDisk::new(), Some(&ca), Some(&own), None).unwrap());
+    let options = ClientOptions { tls, ..options([&listen]) };
+    let mut blocking = beachdb_client::Client::with_options(options.clone()).unwrap();
+    let tls = Some(ClientTls::load(&OsDisk::new(), Some(&ca), Some(&own), None).unwrap());
+    let client = Client::with_options(ClientOptions { tls, ..options }).unwrap();
+    client.put("k", "v").await.unwrap();
+
+    node.terminate();
+    let _renewed = start();
+    assert!(client.get("k").await.unwrap().is_some());
+    assert!(blocking.get(b"k").unwrap().is_some());
 }

@@ -3,7 +3,7 @@
 use super::{HOUR, assert_refused, options, puts, value};
 use beachdb_client::ErrorCode::{SnapshotTooOld, WrongCluster};
 use beachdb_client::{
-    Client, ClientOptions, Election, LeaseState, Regions, ScanOptions, WatchOptions,
+    Client, ClientOptions, Election, Expect, LeaseState, Regions, ScanOptions, WatchOptions,
 };
 use std::io::{Read, Write};
 use std::process::Stdio;
@@ -18,10 +18,8 @@ fn rebuild(node: &mut Beachd) {
 }
 
 #[test]
-fn beachctl_follows_a_rebuilt_node_unless_it_writes_exactly_once() {
-    for (flags, message) in
-        [(&[][..], "continuing in an unrelated"), (&["--exactly-once"], "WRONG_CLUSTER")]
-    {
+fn beachctl_refuses_a_rebuilt_node() {
+    for flags in [&[][..], &["--exactly-once"]] {
         let mut node = Beachd::start();
         let mut command = testkit::program(testkit::beachctl_program());
         command.args(["--endpoints", &node.listen]).args(flags);
@@ -37,8 +35,8 @@ fn beachctl_follows_a_rebuilt_node_unless_it_writes_exactly_once() {
         writeln!(input, "put second v").unwrap();
         drop(input);
         let stderr = String::from_utf8(shell.wait_with_output().unwrap().stderr).unwrap();
-        assert!(stderr.contains(message), "{stderr}");
-        assert_eq!(value(&mut client(&node.listen), "second").is_some(), flags.is_empty());
+        assert!(stderr.contains("WRONG_CLUSTER"), "{stderr}");
+        assert_eq!(value(&mut client(&node.listen), "second"), None);
     }
 }
 
@@ -70,16 +68,14 @@ fn reused_address_is_skipped() {
 /// Guarantee: K2
 /// Guarantee (client): K2
 #[test]
-fn rebuilt_node_ends_handles_and_serves_plain_requests() {
+fn rebuilt_node_is_refused_by_every_call_and_handle() {
     let mut node = Beachd::start();
     let [mut plain, mut writer, mut watcher, mut scanner, mut listener] =
         [(); 5].map(|()| client(&node.listen));
     let mut router = Regions::with_options(options([&node.listen])).unwrap();
     router.write(&puts(&["a", "b"])).unwrap();
 
-    // With other endpoints, this lease has its own keeper, which must notice the change itself.
-    let mut idle = Client::with_options(options([&node.listen; 2])).unwrap();
-    let lease = idle.lease(Duration::from_secs(6)).unwrap();
+    let lease = plain.lease(Duration::from_secs(6)).unwrap();
     let lock = plain.lock(b"job", HOUR).unwrap();
     let contender = plain.contend(b"job", b"", HOUR).unwrap();
     let mut session = writer.session().unwrap();
@@ -93,17 +89,17 @@ fn rebuilt_node_ends_handles_and_serves_plain_requests() {
     fresh.write(&puts(&["b"; 20])).unwrap();
     let new_lease = fresh.lease(HOUR).unwrap();
 
-    assert_eq!(value(&mut plain, "a"), None);
-    assert_eq!(lock.lease().state(), LeaseState::Ended);
-    assert_eq!(router.get(b"a"), Ok(None));
-    router.put(b"routed", b"").unwrap();
-    assert!(value(&mut fresh, "routed").is_some());
+    assert_refused(plain.get(b"a"), WrongCluster);
+    assert_refused(plain.put_if(b"once", b"", Expect::Absent), WrongCluster);
+    assert_eq!(lock.lease().wait_lost(PATIENCE), LeaseState::Ended);
+    assert_refused(router.get(b"a"), WrongCluster);
+    assert_refused(router.put(b"once", b""), WrongCluster);
 
     assert_refused(session.put(b"once", b""), WrongCluster);
     assert_refused(session.write_many(&[puts(&["once"])], 4).remove(0), WrongCluster);
     assert_refused(fresh.resume_session(session.suspend()).put(b"once", b""), WrongCluster);
     assert_eq!(value(&mut fresh, "once"), None);
-    writer.session().unwrap().put(b"once", b"").unwrap();
+    assert_refused(writer.session(), WrongCluster);
 
     assert_refused(watch.wait(), WrongCluster);
     assert_refused(watch.wait(), WrongCluster);
@@ -115,16 +111,15 @@ fn rebuilt_node_ends_handles_and_serves_plain_requests() {
 
     lease.wait_lost(PATIENCE);
     assert_eq!(lease.wait_known(PATIENCE), LeaseState::Ended);
-    assert!(lease.renewal_error().unwrap().to_string().contains("unrelated cluster"));
+    assert!(lease.renewal_error().unwrap().to_string().contains("restart the client"));
     assert_eq!((new_lease.state(), new_lease.renewal_error()), (LeaseState::Held, None));
-    plain.lock(b"job", HOUR).unwrap().unlock().unwrap();
 }
 
 /// Guarantee (client): S3, S7, B14, R6
 #[test]
 fn restored_cluster_continues_what_the_backup_has() {
     let mut node = Beachd::start();
-    // The second endpoint never answers, so the client would not follow an unrelated cluster.
+    // One node of the restored cluster is enough, so the second endpoint need not answer.
     let endpoints = [node.listen.clone(), testkit::reserve_address().to_string()];
     let mut client = Client::with_options(options(endpoints)).unwrap();
     let lock = client.lock(b"job", HOUR).unwrap();

@@ -162,7 +162,8 @@ fn lock_passes_fence_signals_and_exit_code() {
 
     assert_eq!(daemon.ctl(&["lock", "job", "--", "./no-such-program"]).code, Some(127));
     let left_behind = daemon.ctl(&["lock", "job", "--", "sh", "-c", "(sleep 60; echo survived) &"]);
-    assert_eq!(left_behind.ok(), "");
+    assert_eq!(left_behind.stdout, "");
+    left_behind.fails(1, "was killed");
     assert_eq!(daemon.ctl(&["lease", "list"]).ok(), "");
 }
 
@@ -252,5 +253,40 @@ fn wrong_usage_is_explained_without_a_server() {
     ] {
         let refused = beachctl(args, b"");
         assert!(refused.code == Some(2) && refused.stderr.contains(why), "{refused:?}");
+    }
+}
+
+#[test]
+fn lock_waits_for_the_rest_of_the_process_group() {
+    let daemon = Beachd::start();
+    let script = "(sleep 0.5; echo late) &";
+    let mut lock = Running::start(&daemon.listen, &["lock", "job", "--", "sh", "-c", script]);
+    assert_eq!(lock.end(), (Some(0), "late\n".into(), String::new()));
+}
+
+#[test]
+#[ignore = "long"]
+fn lock_fails_if_it_must_kill_the_rest_of_the_process_group() {
+    let daemon = Beachd::start();
+    let script = "(sleep 60; echo survived) &";
+    let (code, out, said) =
+        Running::start(&daemon.listen, &["lock", "job", "--", "sh", "-c", script]).end();
+    assert!(code == Some(1) && out.is_empty() && said.contains("was killed"), "{said}");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn descendants_in_other_groups_end_with_the_lock() {
+    let daemon = Beachd::start();
+    let script = "timeout 60 sh -c 'echo $BEACH_LEASE; sleep 30; echo survived'; echo finished";
+    for kills_beachctl in [false, true] {
+        let name = kills_beachctl.to_string();
+        let mut lock = Running::start(&daemon.listen, &["lock", &name, "--", "sh", "-c", script]);
+        let lease = lock.line();
+        match kills_beachctl {
+            true => lock.child.kill().unwrap(),
+            false => drop(daemon.ctl(&["lease", "revoke", &lease]).ok()),
+        }
+        assert_eq!(lock.end().1, "");
     }
 }

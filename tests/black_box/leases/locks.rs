@@ -144,3 +144,34 @@ fn election_is_observed_in_order() {
     let values: Vec<_> = observer.take(4).map(|leader| leader.unwrap().map(|e| e.value)).collect();
     assert_eq!(values, [Some("anna".into()), Some("anna again".into()), Some("ben".into()), None]);
 }
+
+/// Guarantee: L5
+#[test]
+fn holder_whose_key_was_changed_notices_it_and_fails_its_guard() {
+    let daemon = Beachd::start();
+    let mut client = client(&daemon.listen);
+    for steps in [&["put"][..], &["delete"], &["delete", "attach"], &["put", "attach"]] {
+        let name = steps.concat();
+        let old = client.lock(name.as_bytes(), LONG).unwrap();
+        let (key, lease) = (old.key(), old.lease().id());
+        let mut new = None;
+        for step in steps {
+            match *step {
+                "put" => drop(client.put(key, b"note").unwrap()),
+                "delete" => drop(client.delete(key).unwrap()),
+                _ => drop(client.put_with_lease(key, b"", lease).unwrap()),
+            }
+            new = new.or_else(|| client.try_lock(name.as_bytes(), LONG, Duration::ZERO).unwrap());
+        }
+        assert!(new.unwrap().verify(&mut client).unwrap(), "{name}");
+        assert!(!client.txn().compare(old.guard()).commit().unwrap().succeeded, "{name}");
+        assert_eq!(old.lease().wait_lost(LONG), beachdb_client::LeaseState::Ended, "{name}");
+    }
+
+    let leader = Election::new(b"chair").campaign(&mut client, b"first", LONG).unwrap();
+    let guard = leader.lock().guard();
+    leader.proclaim(&mut client, b"second").unwrap();
+    assert!(client.txn().compare(guard.clone()).commit().unwrap().succeeded);
+    client.put(leader.lock().key(), b"third").unwrap();
+    assert!(!client.txn().compare(guard).commit().unwrap().succeeded);
+}

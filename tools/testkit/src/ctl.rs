@@ -4,7 +4,6 @@ use crate::{Daemon, beachctl_program, program, reserve_address};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::sync::mpsc;
 use tempfile::TempDir;
 
 /// What a program printed, and its exit code.
@@ -143,32 +142,10 @@ impl Beachd {
 
     /// Starts `beachctl` against it and leaves it running.
     pub fn ctl_spawn(&self, args: &[&str]) -> Child {
-        self.ctl_spawn_with(args, Stdio::null())
-    }
-
-    /// Starts `beachctl` with these lines as its input, of which the last hundred come when the
-    /// sender is dropped: so long it is not over, however fast it is.
-    pub fn ctl_spawn_fed(&self, args: &[&str], lines: &str) -> (Child, mpsc::Sender<()>) {
-        let mut child = self.ctl_spawn_with(args, Stdio::piped());
-        let mut stdin = child.stdin.take().expect("piped");
-        let cut = lines.rmatch_indices('\n').nth(100).map_or(0, |(at, _)| at + 1);
-        let (first, last) = lines.split_at(cut);
-        let (first, last) = (first.to_owned(), last.to_owned());
-        let (sender, dropped) = mpsc::channel();
-        std::thread::spawn(move || {
-            // It need not read its input to the end.
-            drop(stdin.write_all(first.as_bytes()));
-            assert!(dropped.recv().is_err(), "nothing is ever sent");
-            drop(stdin.write_all(last.as_bytes()));
-        });
-        (child, sender)
-    }
-
-    fn ctl_spawn_with(&self, args: &[&str], input: Stdio) -> Child {
         program(beachctl_program())
             .args(["--endpoints", &self.listen])
             .args(args)
-            .stdin(input)
+            .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()

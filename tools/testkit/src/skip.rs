@@ -38,6 +38,8 @@ pub enum Ability {
     OtherUser,
     /// Attaching `strace` to a running process.
     Ptrace,
+    /// Creating a user namespace.
+    UserNamespaces,
 }
 
 impl Ability {

@@ -4,8 +4,7 @@ use crate::core::Wire;
 use crate::core::call::Attempt;
 use crate::core::connection::{Broken, Connection};
 use crate::core::home::Home;
-use crate::core::lineage::Relation;
-use beachdb_base::{ClusterUid, RegionId};
+use beachdb_base::RegionId;
 use beachdb_proto::{ErrorCode, ErrorReply};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -16,33 +15,32 @@ pub(super) struct Round<W> {
     untried: VecDeque<String>,
     /// The last one is in progress.
     tried: Vec<Tried>,
-    others: Vec<OtherCluster<W>>,
+    descendants: Vec<Descendant<W>>,
     /// A node of the client's cluster has answered HELLO, and failed afterwards.
     has_seen_home: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Tried {
     endpoint: String,
     addresses: Vec<SocketAddr>,
     failures: Vec<Broken>,
+    /// The addresses that would also refuse any further attempt.
+    refusing: Vec<SocketAddr>,
 }
 
-/// A node of a different cluster.
+/// A node of a cluster that was restored or recovered from the client's cluster.
 #[derive(Debug)]
-struct OtherCluster<W> {
+struct Descendant<W> {
     endpoint: String,
-    address: SocketAddr,
     region: RegionId,
-    uid: ClusterUid,
-    relation: Relation,
     connection: Connection<W>,
 }
 
 impl<W: Wire> Round<W> {
     pub fn new(endpoints: Vec<String>) -> Self {
-        let (untried, tried, others) = (VecDeque::new(), Vec::new(), Vec::new());
-        let mut round = Self { untried, tried, others, has_seen_home: false };
+        let (untried, tried, descendants) = (VecDeque::new(), Vec::new(), Vec::new());
+        let mut round = Self { untried, tried, descendants, has_seen_home: false };
         round.extend(endpoints);
         round
     }
@@ -59,10 +57,12 @@ impl<W: Wire> Round<W> {
     /// Returns the next endpoint to try, and the number of remaining endpoints including it.
     pub fn next_endpoint(&mut self) -> Option<(String, usize)> {
         let endpoint = self.untried.pop_front()?;
-        let tried =
-            Tried { endpoint: endpoint.clone(), addresses: Vec::new(), failures: Vec::new() };
-        self.tried.push(tried);
+        self.tried.push(Tried { endpoint: endpoint.clone(), ..Tried::default() });
         Some((endpoint, self.untried.len() + 1))
+    }
+
+    pub fn is_last(&self) -> bool {
+        self.untried.is_empty()
     }
 
     pub fn resolved(&mut self, addresses: &[SocketAddr]) {
@@ -76,63 +76,55 @@ impl<W: Wire> Round<W> {
         self.current().failures.push(broken);
     }
 
+    pub fn failed_at(&mut self, address: SocketAddr, broken: Broken) {
+        if as_refusal(&broken).is_some() {
+            self.current().refusing.push(address);
+        }
+        self.failed(broken);
+    }
+
     pub fn failed_at_home(&mut self, broken: Broken) {
         self.has_seen_home = true;
         self.failed(broken);
     }
 
-    pub fn found_other(
-        &mut self,
-        address: SocketAddr,
-        relation: Relation,
-        home: ClusterUid,
-        connection: Connection<W>,
-    ) {
-        let (region, found) = connection.cluster().expect("the caller has compared its identity");
-        let uid = found.uid;
-        self.failed(Broken::Io(format!(
-            "this is cluster {uid}, but the client uses cluster {home} (to change the cluster, \
-             restart the client)"
-        )));
+    pub fn found_descendant(&mut self, region: RegionId, cause: String, connection: Connection<W>) {
+        self.failed(Broken::Io(cause));
         let endpoint = self.current().endpoint.clone();
-        self.others.push(OtherCluster { endpoint, address, region, uid, relation, connection });
+        self.descendants.push(Descendant { endpoint, region, connection });
     }
 
     /// Whether a node has answered as a different cluster, or has refused the client.
     pub fn has_met_others(&self) -> bool {
-        !self.others.is_empty() || self.tried.iter().any(|tried| tried.refusal().is_some())
+        !self.descendants.is_empty() || self.failures().any(|it| as_refusal(it).is_some())
     }
 
     pub fn has_descendant_outside(&self, region: RegionId) -> bool {
-        self.others.iter().any(|it| it.relation == Relation::Descendant && it.region != region)
+        self.descendants.iter().any(|it| it.region != region)
     }
 
-    /// The node of a different cluster to which the client may move, with its endpoint.
-    pub fn successor(
+    /// The node of a descendant to which the client may move, with its endpoint.
+    pub fn descendant(
         &mut self,
         given: &[String],
         home: &Home,
         has_waited: bool,
-    ) -> Option<(String, Relation, Connection<W>)> {
+    ) -> Option<(String, Connection<W>)> {
         // A client never leaves a cluster that may still run.
         if self.may_have_missed_home(has_waited) {
             return None;
         }
 
-        // One node of a descendant is enough, because a restore begins with one node. But behind a
-        // tunnel, the address in a redirect may lead to someone's copy of the cluster.
-        let is_descendant = |other: &OtherCluster<W>| {
-            let is_known = given.contains(&other.endpoint)
-                || home.endpoints(other.region).contains(&other.endpoint);
-            other.relation == Relation::Descendant && (is_known || other.region != RegionId::FIRST)
+        // One node is enough, because a restore begins with one node. But behind a tunnel, the
+        // address in a redirect may lead to someone's copy of the cluster.
+        let is_trusted = |it: &Descendant<W>| {
+            given.contains(&it.endpoint)
+                || home.endpoints(it.region).contains(&it.endpoint)
+                || it.region != RegionId::FIRST
         };
-        // An unrelated cluster must have replaced every endpoint, as a rebuilt one has.
-        let is_everywhere =
-            |other: &OtherCluster<W>| given.iter().all(|at| self.answers_as(at, other.uid));
-        let descendant = self.others.iter().position(is_descendant);
-        let chosen = descendant.or_else(|| self.others.iter().position(is_everywhere))?;
-        let other = self.others.swap_remove(chosen);
-        Some((other.endpoint, other.relation, other.connection))
+        let chosen = self.descendants.iter().position(is_trusted)?;
+        let chosen = self.descendants.swap_remove(chosen);
+        Some((chosen.endpoint, chosen.connection))
     }
 
     fn may_have_missed_home(&self, has_waited: bool) -> bool {
@@ -145,23 +137,21 @@ impl<W: Wire> Round<W> {
         self.has_seen_home || !self.untried.is_empty() || self.failures().any(may_be_home)
     }
 
-    /// Whether the cluster `uid` has all IPv4 addresses of an endpoint, or all its IPv6 addresses.
-    /// A name such as `localhost` has both kinds, but a node may listen on only one.
-    fn answers_as(&self, endpoint: &str, uid: ClusterUid) -> bool {
-        let Some(tried) = self.find(endpoint) else { return false };
-        let has = |at: &SocketAddr| self.others.iter().any(|it| it.address == *at && it.uid == uid);
-        let (v4, v6): (Vec<SocketAddr>, _) = tried.addresses.iter().partition(|at| at.is_ipv4());
-        [v4, v6].iter().any(|family| !family.is_empty() && family.iter().all(has))
-    }
-
     /// A refusal that ends the call, with its endpoint. If the client knows its cluster, all given
     /// endpoints must refuse. Otherwise a foreign node could end a call during a restart.
-    pub fn final_refusal(&self, given: &[String], knows_home: bool) -> Option<(&str, &ErrorReply)> {
-        let refuses = |endpoint: &String| self.find(endpoint).and_then(Tried::refusal).is_some();
-        if knows_home && (self.may_have_missed_home(true) || !given.iter().all(refuses)) {
+    pub fn final_refusal(
+        &self,
+        given: &[String],
+        knows_home: bool,
+        has_waited: bool,
+    ) -> Option<(&str, &ErrorReply)> {
+        let refuses = |endpoint: &String| self.find(endpoint).is_some_and(Tried::refuses);
+        if knows_home && (self.may_have_missed_home(has_waited) || !given.iter().all(refuses)) {
             return None;
         }
-        self.tried.iter().find_map(|tried| Some((tried.endpoint.as_str(), tried.refusal()?)))
+        self.tried.iter().find_map(|tried| {
+            Some((tried.endpoint.as_str(), tried.failures.iter().find_map(as_refusal)?))
+        })
     }
 
     /// Describes the failure at each endpoint.
@@ -204,11 +194,19 @@ impl<W: Wire> Round<W> {
 }
 
 impl Tried {
-    /// The reply with which this endpoint would also refuse any further attempt.
-    fn refusal(&self) -> Option<&ErrorReply> {
-        self.failures.iter().find_map(|failure| match failure {
-            Broken::Closed(reply, _) if !reply.code.retryable() => Some(reply),
-            _ => None,
-        })
+    /// Whether all its IPv4 addresses refuse the client, or all its IPv6 addresses. A name such as
+    /// `localhost` has both kinds, but a node may listen on only one.
+    fn refuses(&self) -> bool {
+        let (v4, v6): (Vec<SocketAddr>, _) = self.addresses.iter().partition(|at| at.is_ipv4());
+        let refuses = |address: &SocketAddr| self.refusing.contains(address);
+        [v4, v6].iter().any(|family| !family.is_empty() && family.iter().all(refuses))
+    }
+}
+
+/// The reply with which a node would also refuse any further attempt.
+const fn as_refusal(failure: &Broken) -> Option<&ErrorReply> {
+    match failure {
+        Broken::Closed(reply, _) if !reply.code.retryable() => Some(reply),
+        _ => None,
     }
 }

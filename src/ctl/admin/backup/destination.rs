@@ -5,7 +5,7 @@
 //! - An existing file is never replaced.
 
 use crate::process::removal::RemovalOnSignal;
-use crate::text::output::Failure;
+use crate::text::output::{Failure, make_stdout_private};
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
@@ -36,6 +36,7 @@ impl Destination {
             let why = "a backup is binary, and stdout is a terminal: name a file, or use a pipe";
             return Err(Failure::Usage(why.into()));
         }
+        make_stdout_private()?;
         // The copy of the descriptor bypasses the line buffer.
         let copy = stdout.flush().and_then(|()| stdout.as_fd().try_clone_to_owned());
         let file = copy.map_err(not_written)?.into();

@@ -8,7 +8,6 @@ use crate::cluster::look::Look;
 use crate::cluster::regions::{announce, discover, find, finish};
 use crate::cluster::session::Session;
 use crate::cluster::survey::{self, Survey, time};
-use crate::text::bytes::parse;
 use crate::text::output::Failure;
 use crate::text::readable::{quote, show};
 use beachdb_base::limits::{MAX_DEADLINE_MS, MAX_SPLIT_KEY_BYTES};
@@ -93,7 +92,7 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
 fn key(session: &mut Session, args: &Split) -> Result<Vec<u8>, Failure> {
     let key = match (&args.table, &args.key[..]) {
         (Some(table), words) => crate::table::first_parts(session, table, words)?,
-        (None, [key]) => parse("KEY", key, args.hex)?,
+        (None, [key]) => args.backslashes.bound("the key", key, args.hex)?,
         (None, _) => {
             return Err(Failure::Usage(
                 "expected one KEY, or --table NAME with parts of a key".into(),

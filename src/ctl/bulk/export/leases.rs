@@ -73,8 +73,8 @@ impl LeasedKeys {
             return eprintln!("beachctl: left out {count} keys with a lease, such as {first}");
         }
         eprintln!(
-            "beachctl: warning: {count} keys had a lease, such as {first}. After an import they \
-             never expire, so a lock stays held until you delete its key. --skip-leased leaves them out"
+            "beachctl: {count} keys have a lease, such as {first}, so import will need \
+             --skip-leased or --drop-leases"
         );
     }
 }

@@ -84,7 +84,7 @@ pub const PAGES: &[Page] = &[
         ],
         notes: &[
             "In CSV, text that begins with =, +, -, or @ gets an apostrophe in front, so that a spreadsheet does not run it as a formula. \
-             table load removes this apostrophe. Only NDJSON keeps the type of every value.",
+             table load removes this apostrophe. Quotes mark text that looks like a number, so the CSV loads back with the same types.",
             PARTS,
         ],
         json: &["One line per row: an object with the parts of the key and the columns."],
@@ -98,11 +98,12 @@ pub const PAGES: &[Page] = &[
             "beachctl table load readings export.txt --columns station,at,-,c --decimal comma --null n/a",
         ],
         notes: &[
-            "The whole file is checked first. If a row is invalid, nothing is written. Each row replaces any row with the same key.",
+            "The whole file is checked first. If a row is invalid or ambiguous, nothing is written, and the error names the \
+             flag that decides. Each row replaces any stored row with the same key.",
             "The header of a CSV file must name the parts of the table's key. Lines above it are skipped. A column becomes numbers or \
-             booleans only if all its non-empty cells have that type; otherwise it is text. Empty cells are omitted.",
-            "Before the first write, a warning shows an example of each way in which cells are changed, or rows are skipped or \
-             replaced. Use --dry-run to read the warnings first.",
+             booleans only if all its non-empty cells have that type; otherwise it is text. Needless quotes also mark text. Empty cells are omitted.",
+            "Before the first write, a warning shows an example of each way in which cells are changed, or lines are \
+             skipped. Use --dry-run to read the warnings first.",
             "Rows are sent in batches, as by beachctl load. After a failure, the command reports which lines are durable, and which value of \
              --resume-from continues the load.",
         ],

@@ -666,12 +666,12 @@ fn full_disk_suggests_deleting_keys_only_if_they_fill_it() {
     });
     let found = one(&survey);
     assert!(
-        found.todo.contains("other programs") && !found.todo.contains("delete-range"),
+        found.todo.contains("other programs") && !found.todo.contains("del --prefix"),
         "{found:?}"
     );
     assert!(found.what.ends_with("the leader still accepts puts"), "{found:?}");
     on(&mut survey, 2, |a| a.stats["engine"]["table_bytes"] = (900 << 20).into());
-    assert!(one(&survey).todo.contains("delete-range"));
+    assert!(one(&survey).todo.contains("del --prefix"));
 }
 
 #[test]

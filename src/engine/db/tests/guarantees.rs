@@ -98,15 +98,20 @@ fn replaced_database_leaves_its_successor_alone() {
     }
 }
 
-/// A reader or a backup job may run under another account.
 #[test]
-fn new_directories_follow_the_umask() {
+fn new_files_are_private_unless_the_database_is_shared() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name| dir.path().join(name);
-    let mode = |name| at(name).metadata().unwrap().permissions().mode();
+    let mode = |name| at(name).metadata().unwrap().permissions().mode() & 0o077;
+    let open = || Db::open(at("new"), DbOptions::default()).unwrap();
+    open().checkpoint(at("copy")).unwrap();
+    assert_eq!([mode("new"), mode("new/LOCK"), mode("copy")], [0; 3]);
+
+    // A backup job may run under another account of the group.
+    std::fs::set_permissions(at("new/LOCK"), std::fs::Permissions::from_mode(0o640)).unwrap();
     os::env().disk.create_dir_all(&at("plain")).unwrap();
-    Db::open(at("new"), DbOptions::default()).unwrap().checkpoint(at("copy")).unwrap();
-    assert_eq!([mode("new"), mode("copy")], [mode("plain"); 2]);
+    open().checkpoint(at("shared")).unwrap();
+    assert_eq!(mode("shared"), mode("plain") & 0o070);
 }
 
 /// Guarantee (Db): B10

@@ -39,7 +39,11 @@ impl Location {
 
 /// The absolute form of `path`, without links in the part that exists. `visit` sees each step
 /// before and after its link is followed.
-fn resolve(disk: &dyn Disk, path: &Path, mut visit: impl FnMut(&Path)) -> io::Result<PathBuf> {
+pub(crate) fn resolve(
+    disk: &dyn Disk,
+    path: &Path,
+    mut visit: impl FnMut(&Path),
+) -> io::Result<PathBuf> {
     let mut real = PathBuf::new();
     for part in std::path::absolute(path)?.components() {
         if part == Component::ParentDir {

@@ -13,14 +13,14 @@ use crate::settings::etcd_flags::{self, MemberFlags};
 use crate::settings::sizes::Resources;
 use crate::settings::start_plan::{Directory, MemberSettings};
 use beachdb_base::character::{advice, show_character};
-use beachdb_base::text_reader::TextReader;
-use beachdb_base::{ignored_variables, nearest};
+use beachdb_base::text_reader::{Decoding, decode};
+use beachdb_base::{IgnoredVariable, ignored_variables, nearest};
 use beachdb_env::{Disk, OpenMode};
 use beachdb_node::RestoreOptions;
 use clap::{CommandFactory, FromArgMatches};
 use std::ffi::OsString;
 use std::fmt;
-use std::io::Read;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
@@ -76,7 +76,7 @@ pub struct Given {
     settings: Values,
     file: Option<PathBuf>,
     purpose: Purpose,
-    warnings: Vec<String>,
+    ignored: Vec<IgnoredVariable>,
     /// The source and the options of a restore.
     restore: Option<(PathBuf, RestoreOptions)>,
     /// `--revision-jump` of `beachd recover`.
@@ -149,15 +149,32 @@ impl Given {
     fn of(settings: &Values, file: Option<&PathBuf>) -> Self {
         let settings = settings.clone();
         let file = file.cloned();
-        let warnings = ignored_variables("BEACHD_", &Cli::command(), std::env::vars_os());
-        Self { settings, file, purpose: Purpose::Run, warnings, ..Self::default() }
+        let has_flag = |flag: &clap::Arg| {
+            matches!(settings.origin(flag.get_long().unwrap_or_default()), Origin::Flag { .. })
+        };
+        let ignored = ignored_variables("BEACHD_", &Cli::command(), has_flag, std::env::vars_os());
+        Self { settings, file, purpose: Purpose::Run, ignored, ..Self::default() }
     }
 
     /// Warnings about environment variables that look like settings but are ignored, one sentence
     /// each.
     #[must_use]
-    pub fn warnings(&self) -> &[String] {
-        &self.warnings
+    pub fn warnings(&self) -> Vec<String> {
+        self.ignored.iter().map(ToString::to_string).collect()
+    }
+
+    /// Refuses to create a data directory while a variable is misspelled. The user may have meant
+    /// another directory, or another cluster. A node with data still starts.
+    ///
+    /// # Errors
+    /// A sentence that names the variable.
+    pub fn check_new_directory(&self, disk: &dyn Disk, config: &Config) -> Result<(), String> {
+        let Some(variable) = self.ignored.iter().find(|it| it.is_misspelled) else { return Ok(()) };
+        let dir = config.data_dir();
+        if disk.list(&dir).is_ok_and(|files| files.iter().any(|file| file.name != "lost+found")) {
+            return Ok(());
+        }
+        Err(format!("{variable} Correct or unset it; nothing was created in {}", dir.display()))
     }
 
     /// `--revision-jump` of `beachd recover`.
@@ -165,6 +182,29 @@ impl Given {
     #[must_use]
     pub const fn recovery_jump(&self) -> Option<u64> {
         self.recovery_jump
+    }
+
+    /// Makes the settings independent of the working directory, and of links in the path of the
+    /// data directory. The program around an embedded node may change both. The config file is read
+    /// now, and never again.
+    pub(crate) fn resolve_paths(&mut self, disk: &dyn Disk) -> io::Result<()> {
+        let mut problems = Vec::new();
+        if let Some(path) = &self.file {
+            let mut settings = read_file(path, disk, &mut problems);
+            if !problems.is_empty() {
+                // The next load reports them.
+                return Ok(());
+            }
+            settings.adopt(&self.settings, false);
+            (self.settings, self.file) = (settings, None);
+        }
+        self.settings.change_paths(|name, path| {
+            if name == super::settings::DATA_DIR.setting.name {
+                crate::offline::raft_dir::resolve(disk, path, |_| {})
+            } else {
+                std::path::absolute(path)
+            }
+        })
     }
 
     /// The config file, when there is one.
@@ -377,14 +417,5 @@ pub(crate) fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigEr
         return Err(bad(format!("the file has {len} bytes, which is too long for a config file")));
     }
     bytes.truncate(read);
-    let mut text = Vec::new();
-    TextReader::new(&bytes[..]).read_to_end(&mut text).map_err(|e| bad(e.to_string()))?;
-    String::from_utf8(text).map_err(|e| {
-        let at = e.utf8_error().valid_up_to();
-        let line = 1 + e.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count();
-        let byte = e.as_bytes()[at];
-        bad(format!(
-            "line {line} is not UTF-8, it has the byte {byte:#04x}: save the file as UTF-8"
-        ))
-    })
+    decode(&bytes, Decoding::UTF_8).map_err(bad)
 }

@@ -3,9 +3,13 @@
 
 use super::{Config, ConfigError, Given, Origin, Problem, Problems, Shown, Values};
 use crate::net::tls_config::TlsFiles;
+use crate::settings::budget::Budget;
+use crate::settings::cautions;
+use crate::settings::process::raise_descriptor_limit;
 use crate::settings::sizes::Resources;
 use beachdb_env::Disk;
 use beachdb_env::os::path_parser;
+use beachdb_env::os::wall_clock;
 use beachdb_tls::TlsError;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -50,6 +54,8 @@ pub fn check_config(
 ) -> Result<Vec<String>, ShowError> {
     let config = given.load(disk)?;
     let mut warnings = config.warnings().to_vec();
+    warnings.extend(cautions::of(&config));
+    warnings.extend(Budget::new(&config, 1).descriptor_warning(raise_descriptor_limit()));
     check_certificates(&config, disk, &mut warnings)?;
     let shown = config.shown();
     let set = shown.iter().filter(|setting| setting.origin != Origin::Default).count();
@@ -89,8 +95,11 @@ fn check_certificates(
         Problem { origin, error: ConfigError::BadForm(format!("{name} = {value}: {why}")) }
     };
     let mut problems = Vec::new();
-    let [client, peer] =
-        ports.map(|port| port.load_with(disk, options).and_then(|_| port.check_dates(disk)));
+    let [client, peer] = ports.map(|port| {
+        let expiring = port.load_with(disk, options)?.expiry_warnings(wall_clock());
+        warnings.extend(expiring.into_iter().map(|(_, warning)| warning));
+        port.check_dates(disk)
+    });
     for error in [client, peer.and(options.check_dates(disk))].into_iter().filter_map(Result::err) {
         match error {
             TlsError::Unreadable(e) if e.kind() == io::ErrorKind::PermissionDenied => {

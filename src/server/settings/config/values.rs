@@ -97,6 +97,19 @@ impl Values {
         self.0.insert(setting.name, (value, origin));
     }
 
+    /// Replaces each path with the result of `change`, which also gets the name of its setting.
+    pub(super) fn change_paths(
+        &mut self,
+        change: impl Fn(&str, &std::path::Path) -> std::io::Result<std::path::PathBuf>,
+    ) -> std::io::Result<()> {
+        for (name, (value, _)) in &mut self.0 {
+            if let Value::Path(path) = value {
+                *path = change(name, path)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Gives a setting the value that it has in `other`, or none.
     pub(super) fn copy(&mut self, setting: &Setting, other: &Self) {
         match other.0.get(setting.name) {

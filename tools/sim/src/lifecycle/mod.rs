@@ -56,7 +56,7 @@ use beachdb_base::planted::Bug;
 use site::Site;
 
 /// The planted bugs that only these runs can show.
-pub const BUGS: [Bug; 30] = [
+pub const BUGS: [Bug; 35] = [
     Bug::OneNoticeRemoves,
     Bug::JoinsAnyCluster,
     Bug::BelievesForeignClaims,
@@ -83,7 +83,12 @@ pub const BUGS: [Bug; 30] = [
     Bug::KeepsDerivedNumber,
     // These are in the crate `client`.
     Bug::ClientTrustsAnyCluster,
-    Bug::HandlesIgnoreCluster,
+    Bug::ClientFollowsUnrelated,
+    Bug::GuardIgnoresLease,
+    Bug::RefusedWriteKeepsSeat,
+    Bug::StoredRefusalIsUnknown,
+    Bug::QuietWatchStays,
+    Bug::ScanFollowsRedirect,
     Bug::ClientTriesOneAddress,
     Bug::ClientNeverForwards,
     Bug::ClientLeavesSlowReply,
@@ -169,5 +174,6 @@ fn run_tasks(site: &mut Site, executor: &programs::Executor) -> Verdict {
     }
     site.await_write()?;
     programs::write_through_tunnel(site, executor)?;
-    site.settle()
+    site.settle()?;
+    programs::check_tasks(site, executor)
 }

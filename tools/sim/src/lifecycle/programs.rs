@@ -9,22 +9,25 @@
 //! | `executor` | Runs the tasks in virtual time |
 //! | `network` | The library's runtime, on simulated TCP |
 //! | `rules` | What the library promises |
+//! | `tasks` | Checks at the end that the tasks of one client are independent |
 //! | `tunnel` | Checks at the end that a slow route to one member suffices |
 
 mod executor;
 mod network;
 pub(super) mod rules;
+mod tasks;
 mod tunnel;
 
 pub use executor::Executor;
 pub use rules::{MARKS, ProgramRules, check_writes};
+pub use tasks::check_tasks;
 pub use tunnel::write_through_tunnel;
 
 use crate::hooks::Verdict;
 use crate::shape::pick;
 use crate::sockets::name_of;
 use crate::world::{Certificates, World, client_socket};
-use beachdb_base::{Nanos, RegionId};
+use beachdb_base::{LeaseId, Nanos, RegionId};
 use beachdb_client::aio::Client;
 use beachdb_client::internal::{Runtime, client_on};
 use beachdb_client::{ClientError, ClientOptions};
@@ -40,6 +43,7 @@ use std::time::Duration;
 const PROGRAMS: usize = 2;
 const KEYS: &str = "programs/key/";
 const LOCK: &str = "programs/lock";
+const UNKNOWN_LEASE: LeaseId = LeaseId(u64::MAX / 3);
 const LOCK_TTL: Duration = Duration::from_secs(2);
 
 /// Starts the programs of a run.
@@ -70,7 +74,7 @@ async fn supervise(executor: Executor, mut random: SimRandom, slots: usize, uses
 
         let runtime: Arc<dyn Runtime> = Network::new(&executor, random.fork());
         let program = Program {
-            number: executor.rules(|rules| rules.programs.begin(given)),
+            number: executor.rules(|rules| rules.programs.begin()),
             timeout: options.timeout,
             client: client_on(Arc::clone(&runtime), options).expect("the endpoints are valid"),
             ends_at: runtime.now().plus(Nanos::from_millis(2_000 + random.below(20_000)).0),
@@ -132,9 +136,11 @@ impl Program {
         let has_session = random.chance(7, 8);
         let client = self.client.with_timeout(timeout);
         let client = if has_session { client } else { client.without_session() };
-        let is_plain = random.chance(1, 4);
+        let (is_plain, is_doomed) = (random.chance(1, 4), random.chance(1, 8));
         let write = async {
-            if is_plain {
+            if is_doomed {
+                client.put_with_lease(&key, "", UNKNOWN_LEASE).await.map(drop)
+            } else if is_plain {
                 client.put(&key, "").await.map(drop)
             } else {
                 // Only a transaction counts the versions of a key.
@@ -192,6 +198,15 @@ impl Program {
                 continue;
             };
             self.executor.rules(|rules| rules::check_holder(rules, LOCK, &lock))?;
+
+            if random.chance(1, 4) {
+                // The guard must not pass after a put has detached the key from its lease.
+                self.call(&mut random, self.timeout, self.client.put(lock.key(), "")).await?;
+                let txn = self.client.txn().compare(lock.guard()).get(lock.key()).commit();
+                if let Some(Ok(result)) = self.call(&mut random, self.timeout, txn).await? {
+                    rules::check_guard(&lock, &result)?;
+                }
+            }
 
             self.think(&mut random, 1_000).await;
             if random.chance(1, 2) {

@@ -215,7 +215,6 @@ impl LifecycleRules {
 
     pub fn check_step(&mut self, step: &Step<'_>) -> Verdict {
         let (now, node) = (step.fastest, step.node);
-        self.programs.runs(step.slot, self.clusters.family(node.cluster()));
         if matches!(step.kind, StepKind::Tick | StepKind::Job(_)) {
             self.check_equality(step.slot, node)?;
         }

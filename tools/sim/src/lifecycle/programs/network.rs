@@ -9,6 +9,7 @@ use beachdb_env::net::Stream;
 use beachdb_env::sim::SimRandom;
 use send_wrapper::SendWrapper;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::{poll_fn, ready};
 use std::io::{self, ErrorKind};
@@ -35,18 +36,24 @@ struct State {
     /// The only machine that the program can reach.
     tunnel: Cell<Option<usize>>,
     is_slow: Cell<bool>,
+    /// The number of writes to each slot.
+    sent: RefCell<BTreeMap<usize, u64>>,
 }
 
 impl Network {
     pub fn new(executor: &Executor, random: SimRandom) -> Arc<Self> {
-        let (executor, (tunnel, is_slow)) = (executor.clone(), Default::default());
-        let state = State { executor, random: random.into(), tunnel, is_slow };
+        let (executor, (tunnel, is_slow, sent)) = (executor.clone(), Default::default());
+        let state = State { executor, random: random.into(), tunnel, is_slow, sent };
         Arc::new(Self(SendWrapper::new(Rc::new(state))))
     }
 
     /// All other machines refuse connections, and each name gets a dead first address.
     pub fn tunnel_to(&self, slot: usize) {
         self.0.tunnel.set(Some(slot));
+    }
+
+    pub fn sent_to(&self, slot: usize) -> u64 {
+        self.0.sent.borrow().get(&slot).copied().unwrap_or(0)
     }
 
     /// Replies arrive in small parts from now on.
@@ -95,6 +102,9 @@ impl Runtime for Network {
     fn spawn(&self, task: Task) {
         self.0.executor.spawn(task);
     }
+
+    /// The certificates of a run have no files.
+    fn reload(&self, _tls: &beachdb_client::ClientTls) {}
 }
 
 impl fmt::Debug for Network {
@@ -166,6 +176,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        *self.0.state.sent.borrow_mut().entry(self.0.slot).or_default() += 1;
         self.0.poll(context, |stream| stream.send(bytes))
     }
 

@@ -9,17 +9,17 @@ use beachdb_base::batch::prefix_end;
 use beachdb_base::change::Change;
 use beachdb_base::{ClusterUid, SequenceNumber};
 use beachdb_client::aio::Lock;
-use beachdb_client::{ClientError, Effect};
+use beachdb_client::{ClientError, Effect, ErrorCode, OpResult, TxnResult};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const CANCELED: &str = "program: canceled write was applied";
-const MOVED: &str = "program: client moved to an unrelated cluster";
+const REFUSED: &str = "program: client refused an unrelated cluster";
 const WATCHED: &str = "program: watch returned a change";
 const LOCKED: &str = "program: lock acquired";
 pub const RENUMBERED: &str = "program: key got a second version in a recovery";
-pub const MARKS: [&str; 5] = [CANCELED, MOVED, WATCHED, LOCKED, RENUMBERED];
+pub const MARKS: [&str; 5] = [CANCELED, REFUSED, WATCHED, LOCKED, RENUMBERED];
 
 const WATCH_PREFIX: &str = "programs/watch/";
 /// A call may end 250 ms after its timeout. Each of its timers may be a microsecond late.
@@ -32,6 +32,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 pub enum Outcome {
     Applied,
     NotApplied,
+    WrongCluster,
     Unknown,
     Canceled,
 }
@@ -46,8 +47,13 @@ impl Outcome {
     ) -> Verdict<Self> {
         let Some(result) = result else { return Ok(Self::Canceled) };
         let Err(error) = result else { return Ok(Self::Applied) };
-        let is_excused = !has_session || error.code().is_some() || time_left <= LONGEST_PAUSE;
+        // The session stores this refusal, so it is the outcome of every attempt.
+        let is_open = error.code().is_some_and(|code| code != ErrorCode::LeaseNotFound);
+        let is_excused = !has_session || is_open || time_left <= LONGEST_PAUSE;
         match error.effect() {
+            Effect::NotApplied if error.code() == Some(ErrorCode::WrongCluster) => {
+                Ok(Self::WrongCluster)
+            }
             Effect::NotApplied => Ok(Self::NotApplied),
             Effect::Unknown if is_excused => Ok(Self::Unknown),
             _ => Err(Violation::new(
@@ -68,11 +74,8 @@ struct Write {
 /// What the programs have done so far.
 #[derive(Default)]
 pub struct ProgramRules {
-    /// The slots of each program's endpoints.
-    given: Vec<BTreeSet<usize>>,
+    count: usize,
     writes: Vec<Write>,
-    /// The families that have run on each slot.
-    hosted: BTreeSet<(usize, ClusterUid)>,
     last_watch: u64,
     /// The family that each watch has asked for changes, by the watch's prefix.
     watched: BTreeMap<Vec<u8>, ClusterUid>,
@@ -81,9 +84,9 @@ pub struct ProgramRules {
 
 impl ProgramRules {
     /// Returns the number of a new program.
-    pub(super) fn begin(&mut self, given: BTreeSet<usize>) -> usize {
-        self.given.push(given);
-        self.given.len() - 1
+    pub(super) const fn begin(&mut self) -> usize {
+        self.count += 1;
+        self.count - 1
     }
 
     /// Returns the number and the key of a new write.
@@ -96,10 +99,7 @@ impl ProgramRules {
 
     pub(super) fn end_write(&mut self, number: usize, outcome: Outcome) {
         self.writes[number].outcome = outcome;
-    }
-
-    pub fn runs(&mut self, slot: usize, family: ClusterUid) {
-        self.hosted.insert((slot, family));
+        self.marks.add(REFUSED, (outcome == Outcome::WrongCluster).into());
     }
 
     /// A node of `family` has received the request of a watch (K2).
@@ -133,7 +133,7 @@ pub fn check_time(took_ns: u64, allowed: Duration) -> Verdict {
 /// Checks all writes at the end of a run, so that late copies count too.
 pub fn check_writes(rules: &mut LifecycleRules) -> Verdict {
     let LifecycleRules { clusters, programs, .. } = rules;
-    let mut used = vec![BTreeSet::new(); programs.given.len()];
+    let mut used = vec![BTreeSet::new(); programs.count];
     for write in &programs.writes {
         let mut families = BTreeSet::new();
         for (uid, cluster) in clusters.iter() {
@@ -155,7 +155,7 @@ pub fn check_writes(rules: &mut LifecycleRules) -> Verdict {
 
         match (write.outcome, families.len()) {
             (_, 2..) => broken("writes-apply-once", format!("{write:?} is in {families:?}"))?,
-            (Outcome::Applied, 0) | (Outcome::NotApplied, 1) => {
+            (Outcome::Applied, 0) | (Outcome::NotApplied | Outcome::WrongCluster, 1) => {
                 broken("outcomes-are-true", format!("{write:?} is in the clusters {families:?}"))?
             }
             (Outcome::Canceled, 1) => programs.marks.add(CANCELED, 1),
@@ -164,17 +164,13 @@ pub fn check_writes(rules: &mut LifecycleRules) -> Verdict {
         }
     }
 
-    // A client takes the first cluster that answers. Any later one must be at all endpoints (K1).
-    for (given, families) in programs.given.iter().zip(used) {
-        let is_partial =
-            |it: &&ClusterUid| given.iter().any(|slot| !programs.hosted.contains(&(*slot, **it)));
-        if families.iter().filter(is_partial).count() > 1 {
-            let what = format!("a client of the slots {given:?} has written to {families:?}");
-            return broken("clients-keep-their-cluster", what);
+    // A client stays with the first cluster that serves it (K1).
+    match used.iter().find(|families| families.len() > 1) {
+        Some(families) => {
+            broken("clients-keep-their-cluster", format!("a client has written to {families:?}"))
         }
-        programs.marks.add(MOVED, (families.len() > 1).into());
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// What one watch has returned. Its range has no key until the watch has been created.
@@ -233,6 +229,16 @@ pub fn check_holder(rules: &mut LifecycleRules, name: &str, lock: &Lock) -> Verd
     });
     if !is_first {
         return broken("one-lock-holder", format!("{lock:?} is not the oldest contender"));
+    }
+    Ok(())
+}
+
+/// If the guard of a lock passes, its key must still be in the queue. The transaction reads the
+/// key.
+pub fn check_guard(lock: &Lock, result: &TxnResult) -> Verdict {
+    let Some(OpResult::Read { entries, .. }) = result.ops.first() else { return Ok(()) };
+    if entries.iter().any(|entry| entry.lease != lock.lease().id()) {
+        return broken("one-lock-holder", format!("the guard of {lock:?} passes for {entries:?}"));
     }
     Ok(())
 }

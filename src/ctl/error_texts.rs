@@ -36,11 +36,6 @@ pub fn is_tls_failure(cause: &str) -> bool {
     cause.contains("the other side")
 }
 
-/// Whether the text of an error names one of the `codes`.
-pub(super) fn names_code(error: &str, codes: &[ErrorCode]) -> bool {
-    codes.iter().any(|code| error.contains(code.name()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
