@@ -9,13 +9,15 @@ BACKUPS=/var/lib/beachd-backups
 new_machine "the timer makes a backup, and keeps the newest seven"
 boot
 must "apt-get install -y ./$PACKAGE && beachctl put a b"
-must "install -d -o beachdb $BACKUPS && touch $BACKUPS/{beachd-2001010{1..9}T030000Z,beachd-0-by-hand}.backup"
+must "beachctl --json member list | grep -Eo 'cluster_uid\":\"[0-9a-f]+' | cut -d '\"' -f 3"
+uid=$output
+must "install -d -o beachdb $BACKUPS && touch $BACKUPS/{beachd-2001010{1..9}T030000Z-$uid,beachd-0-by-hand}.backup"
 # The timer has missed a night, so it fires at once.
 must 'mkdir -p /var/lib/systemd/timers && touch -d "2 days ago" /var/lib/systemd/timers/stamp-beachd-backup.timer'
 must 'mkdir /etc/systemd/system/beachd-backup.timer.d && printf "[Timer]\nRandomizedDelaySec=0\n" > /etc/systemd/system/beachd-backup.timer.d/now.conf'
 must 'systemctl enable --now beachd-backup.timer'
 wait_for "the backup" run 'journalctl --unit beachd-backup | grep Finished'
-expect "beachd-0-by-hand.backup $(echo beachd-2001010{4..9}T030000Z.backup) beachd-????????T??????Z.backup" "cd $BACKUPS && echo *"
+expect "beachd-0-by-hand.backup $(echo beachd-2001010{4..9}T030000Z-"$uid".backup) beachd-????????T??????Z-$uid.backup" "cd $BACKUPS && echo *"
 files=$output
 
 say "a failed backup removes nothing"
@@ -39,8 +41,8 @@ say "a bad count removes nothing"
 for count in 0 -1 1x "''"; do expect 2 "beachd-backup $BACKUPS $count 2> /dev/null || echo \$?"; done
 
 say "the new backup stays even if the clock was set back, and it can be restored"
-must "touch $BACKUPS/beachd-99990101T030000Z.backup && systemctl start beachd-backup"
-expect 'beachd-0-by-hand.backup beachd-2???????T??????Z.backup' "cd $BACKUPS && echo *"
+must "touch $BACKUPS/beachd-99990101T030000Z-$uid.backup && systemctl start beachd-backup"
+expect 'beachd-0-by-hand.backup beachd-2???????T??????Z-*.backup' "cd $BACKUPS && echo *"
 must 'beachctl put a changed && systemctl stop beachd && rm -r /var/lib/beachd'
 must "beachd restore --no-start --config /etc/beachd.toml --from $BACKUPS/beachd-2*"
 must 'chown -R beachdb: /var/lib/beachd && systemctl start beachd'
