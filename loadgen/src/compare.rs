@@ -90,10 +90,12 @@ impl Run {
     }
 }
 
+const MAX_REPORTS_BYTES: u64 = 64 << 20;
+
 /// Reads the runs of one side: a file with a report on each line.
 pub fn read_runs(path: &Path) -> Result<Vec<Run>, String> {
     let fail = |e: &dyn fmt::Display| format!("{}: {e}", path.display());
-    let text = std::fs::read_to_string(path).map_err(|e| fail(&e))?;
+    let text = crate::outputs::read_text(path, MAX_REPORTS_BYTES).map_err(|e| fail(&e))?;
     let mut runs = Vec::new();
     for (i, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         let run: Run = serde_json::from_str(line)

@@ -18,7 +18,7 @@ use beach_loadgen::target::{Beachd, Protocol, Redis};
 use beach_loadgen::watch::Servers;
 use beach_loadgen::workload::{Action, OpKind, Spec, Workload};
 use beachdb_base::units::NOTATION;
-use beachdb_client::{ClientOptions, Endpoints};
+use beachdb_client::Endpoints;
 use beachdb_env::os::CachingAllocator;
 use clap::Parser;
 use std::io::{self, IsTerminal};
@@ -81,7 +81,7 @@ More examples:
   beach-loadgen --workload b --preload --json before.json
   beach-loadgen compare before.json after.json      (see beach-loadgen compare --help)
 
-Existing data: beach-loadgen does not run if it would overwrite keys in BeachDB that it did not write. See --key-prefix,
+Existing data: beach-loadgen does not run if it would overwrite keys that it did not write. See --key-prefix,
 --overwrite, and --clean-up.
 
 Interrupting a run: ctrl-C or SIGTERM ends the run early, and the report covers the time until then. A second signal, at least
@@ -132,7 +132,7 @@ struct Args {
     #[command(flatten)]
     run: RunArgs,
     /// Run even if this overwrites keys that beach-loadgen did not write
-    #[arg(long, help_heading = BEACHD)]
+    #[arg(long)]
     overwrite: bool,
     /// After the run, delete the keys that beach-loadgen wrote
     ///
@@ -250,8 +250,8 @@ fn check_usage(args: &Args) -> Result<(), String> {
     if args.target != TargetName::Beachd {
         args.run.check_login(args.target.name())?;
     }
-    if args.target != TargetName::Beachd && (args.overwrite || args.clean_up) {
-        return Err("--overwrite and --clean-up require --target beachd".into());
+    if args.target != TargetName::Beachd && args.clean_up {
+        return Err("--clean-up requires --target beachd".into());
     }
     let etcd = args.target == TargetName::Etcd;
     if !etcd && (args.etcd.conns.is_some() || args.etcd.spread) {
@@ -427,13 +427,23 @@ fn measure<P: Protocol>(
     let beachd = args.target == TargetName::Beachd;
     let client = if beachd { Some(args.run.client(&endpoints)?) } else { None };
     let servers = Servers { endpoints, client };
+    // The check comes first, because the clients of the run may take all of the server's
+    // connections.
+    let is_checked = args.run.writes() && !args.overwrite;
+    let found = is_checked.then(|| match (&servers.client, args.target) {
+        (Some(client), _) => others::in_beachd(client.clone(), &mut workload),
+        (None, TargetName::Redis) => others::in_redis(&options, &mut workload),
+        (None, _) => others::in_etcd(&options, &mut workload),
+    });
+    // The driver's error is clearer if the server is unreachable.
     let mut driver = Driver::connect_to_regions(protocol, options, &regions[1..])?;
-    if let Some(client) = &servers.client
-        && args.run.writes()
-        && !args.overwrite
-        && !prepared.stop.load(Ordering::Relaxed)
-    {
-        respect_others(client.clone(), &mut workload, args.clean_up)?;
+    if let Some(found) = found.filter(|_| !prepared.stop.load(Ordering::Relaxed)) {
+        let found = found.map_err(|e| {
+            format!("cannot check for keys of other programs: {e}; nothing was written. --overwrite skips this check")
+        })?;
+        if let Some(advice) = found.advice(args.clean_up)? {
+            say(format_args!("{advice}"));
+        }
     }
     let measured = args.run.measure(&args.pace, &servers, |mut recorder, pace, until| {
         let summary = driver.run(&mut workload, &mut recorder, pace, until)?;
@@ -448,23 +458,4 @@ fn measure<P: Protocol>(
         driver.read_back(&mut workload, &written)?;
     }
     Ok((driver.into_protocol(), measured))
-}
-
-/// Refuses a run that would overwrite keys of other clients. If the check itself fails, the run
-/// continues.
-fn respect_others(
-    client: ClientOptions,
-    workload: &mut Workload,
-    cleans_up: bool,
-) -> Result<(), String> {
-    let advice = match others::look(client, workload) {
-        Ok(found) => found.advice(cleans_up)?,
-        Err(e) => Some(format!(
-            "note: could not check for existing keys, so the run may overwrite some: {e}"
-        )),
-    };
-    if let Some(advice) = advice {
-        say(format_args!("{advice}"));
-    }
-    Ok(())
 }

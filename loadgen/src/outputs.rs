@@ -119,6 +119,20 @@ fn beside(path: &Path) -> io::Result<NamedTempFile> {
         .tempfile_in(dir)
 }
 
+/// Reads a text file of at most `limit` bytes.
+pub(crate) fn read_text(path: &std::path::Path, limit: u64) -> Result<String, String> {
+    use beachdb_base::text_reader::{Decoding, decode};
+    use std::io::Read;
+
+    let mut bytes = Vec::new();
+    let read =
+        std::fs::File::open(path).and_then(|file| file.take(limit + 1).read_to_end(&mut bytes));
+    if read.map_err(|e| e.to_string())? as u64 > limit {
+        return Err(format!("the file is longer than the limit of {limit} bytes"));
+    }
+    decode(&bytes, Decoding::UTF_8)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

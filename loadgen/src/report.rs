@@ -176,6 +176,9 @@ impl Report {
             p50_over_probe: BTreeMap::new(),
             environment: Environment::read(),
         };
+        if summary.breaks > 0 && summary.unserved == 0 {
+            report.doubt(format!("connections broke or were refused {} times", summary.breaks));
+        }
         if let Some(missed) = missed {
             report.doubt(missed);
         }
@@ -232,8 +235,8 @@ impl Report {
         self.p50_over_probe = OpKind::ALL.into_iter().filter_map(over).collect();
         self.probe = Some(probe);
         if self.beats_probe() {
-            let warning = "the run beat the limit that the probe measured; check that the server \
-                           syncs to the disk of --probe, repeat the run, or use --no-probe";
+            let warning = "the run beat the limit that the probe measured, probably because the \
+                           machine was busy; repeat the run, or use --no-probe";
             self.doubt(warning.into());
         }
     }
@@ -538,6 +541,13 @@ pub(crate) fn reasons(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> 
     if recorder.successes() == 0 {
         reasons.push("no operation succeeded during the measurement".into());
     }
+    if summary.unserved > 0 {
+        reasons.push(format!(
+            "{} connections were refused or never served, so the figures are those of fewer clients; \
+             lower --clients, or raise the server's limit of connections",
+            summary.unserved
+        ));
+    }
     let busy = summary.client_cpu > CLIENT_CPU_MAX;
     let standstill = standstill(recorder, summary);
     if let Pace::Open { rate, .. } = pace
@@ -781,6 +791,18 @@ pub(crate) mod tests {
         let report = Report::new(asked(), pace, &recorder, &failed);
         let expected = "98.9 % of the scheduled requests succeeded";
         assert_eq!(report.reasons(), [expected], "all were sent");
+    }
+
+    #[test]
+    fn run_whose_clients_were_refused_is_invalid() {
+        let mut recorder = Recorder::default();
+        (0..1000).for_each(|_| recorder.success(OpKind::Put, 0, 1, true));
+        let summary =
+            RunSummary { scheduled: 1000, sent: 1000, unserved: 60, ..Default::default() };
+        for pace in [Pace::Closed, Pace::Open { rate: 1000.0, arrivals: Arrivals::Constant }] {
+            let report = Report::new(asked(), pace, &recorder, &summary);
+            assert!(report.reasons()[0].starts_with("60 connections were refused"));
+        }
     }
 
     #[test]

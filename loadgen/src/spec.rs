@@ -140,7 +140,7 @@ impl Spec {
         if let Ok(mix) = <Mix as clap::ValueEnum>::from_str(name, false) {
             return Ok(mix.spec());
         }
-        let text = std::fs::read_to_string(name).map_err(|e| {
+        let text = crate::outputs::read_text(name.as_ref(), 1 << 20).map_err(|e| {
             format!("not a built-in workload, and reading it as a file failed: {e}")
         })?;
         text.parse()

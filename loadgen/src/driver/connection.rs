@@ -57,6 +57,10 @@ pub(super) struct Connection<P: Protocol> {
     pub(super) course: Course,
     pub(super) stream: Option<Socket>,
     pub(super) connected: bool,
+    /// In this run, it has broken at least once.
+    pub(super) has_broken: bool,
+    /// In this run, an operation has succeeded on it.
+    pub(super) was_served: bool,
     /// Time of the last attempt to open it.
     pub(super) opened: u64,
     pub(super) transport: P::Transport,
@@ -87,6 +91,8 @@ impl<P: Protocol> Connection<P> {
             course,
             stream: None,
             connected: false,
+            has_broken: false,
+            was_served: false,
             opened: 0,
             written: 0,
             tail: Vec::new(),

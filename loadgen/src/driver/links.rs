@@ -51,6 +51,8 @@ impl<P: Protocol> Driver<P> {
         let now = clock::now();
         let connection = &mut self.connections[i];
         let lost = connection.take_all();
+        connection.has_broken = true;
+        run.summary.breaks += 1;
         connection.stream = None; // closing the descriptor also takes it out of epoll
         connection.connected = false;
         connection.leaving = None;

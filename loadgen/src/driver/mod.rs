@@ -233,6 +233,10 @@ impl<P: Protocol> Driver<P> {
         clear_progress();
         run.count_unsent();
         run.summary.reconnects = self.reconnects - reconnects;
+        for connection in &mut self.connections {
+            run.summary.unserved += u64::from(connection.has_broken && !connection.was_served);
+            (connection.has_broken, connection.was_served) = (false, false);
+        }
         result.map(|()| run.summary)
     }
 
@@ -563,6 +567,7 @@ impl<P: Protocol> Driver<P> {
                 }
                 Outcome::Done { found } => {
                     connection.course.served();
+                    connection.was_served = true;
                     self.in_flight -= 1;
                     run.done(&slot, now, found);
                 }

@@ -122,6 +122,10 @@ pub struct RunSummary {
     pub client_cpu: f64,
     /// Number of reconnects after a connection broke.
     pub reconnects: u64,
+    /// How often a connection broke, or could not be opened.
+    pub breaks: u64,
+    /// Number of connections that broke, and on which no operation succeeded.
+    pub unserved: u64,
     /// At the end there was no connection to any server.
     pub disconnected: bool,
     /// Counts of the writes of read-modify-writes.

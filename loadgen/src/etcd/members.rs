@@ -1,4 +1,4 @@
-//! Asks the endpoints for their status before a run, one after the other.
+//! The calls before a run: the status of each endpoint, and the existing keys.
 
 use super::calls::{self, Method};
 use super::channel::{Channel, Event};
@@ -6,7 +6,8 @@ use super::rpc::{self, Failure};
 use crate::clock;
 use crate::driver::{DriverOptions, Socket};
 use crate::target::Transport;
-use beachdb_etcd::messages::StatusResponse;
+use beachdb_etcd::messages::{RangeResponse, StatusResponse};
+use bytes::Bytes;
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use std::collections::BTreeMap;
@@ -94,12 +95,39 @@ fn unreachable_error(causes: &[String]) -> String {
     format!("{}; check that etcd is running, and whether it needs TLS", causes.join("; "))
 }
 
-/// Calls Status over a new connection, and waits for the response.
+/// Reads at most `limit` entries from `start` on, at the first endpoint that replies.
+pub fn scan(
+    options: &DriverOptions,
+    start: &[u8],
+    limit: u32,
+) -> Result<Vec<(Bytes, Bytes)>, String> {
+    let mut cause = String::new();
+    for &endpoint in &options.endpoints {
+        let request = calls::scan(start, limit);
+        match call::<RangeResponse>(endpoint, options, options.timeout, Method::Range, request) {
+            Ok(range) => return Ok(range.kvs.into_iter().map(|it| (it.key, it.value)).collect()),
+            Err(failure) => cause = format!("{endpoint}: {}", failure.classify(Method::Range).1),
+        }
+    }
+    Err(cause)
+}
+
 fn status(
     endpoint: SocketAddr,
     options: &DriverOptions,
     timeout: Duration,
 ) -> Result<StatusResponse, Failure> {
+    call(endpoint, options, timeout, Method::Status, calls::status())
+}
+
+/// Makes one call over a new connection, and waits for the response.
+fn call<R: prost::Message + Default>(
+    endpoint: SocketAddr,
+    options: &DriverOptions,
+    timeout: Duration,
+    method: Method,
+    request: Bytes,
+) -> Result<R, Failure> {
     let deadline = clock::now().saturating_add(timeout.as_nanos() as u64);
     let tcp = std::net::TcpStream::connect_timeout(&endpoint, timeout)?;
     tcp.set_nonblocking(true)?;
@@ -110,7 +138,7 @@ fn status(
     poll.registry().register(socket.tcp(), Token(0), Interest::READABLE)?;
 
     let mut channel = Channel::open(endpoint, tls.is_some());
-    channel.call(0, Method::Status, calls::status());
+    channel.call(0, method, request);
     let mut events = Events::with_capacity(1);
     let mut input = [0; 4096];
     while clock::now() < deadline {
@@ -141,7 +169,7 @@ fn status(
 }
 
 /// `None` if the operation must be retried.
-fn unless_pending<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn unless_pending<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(None),
         result => result.map(Some),

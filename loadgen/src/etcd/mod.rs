@@ -26,6 +26,7 @@ use bytes::Bytes;
 use calls::Method;
 use channel::{Channel, Event};
 use members::Members;
+pub(crate) use members::{scan, unless_pending};
 use rpc::Failure;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -296,6 +296,28 @@ fn the_program_runs_at_one_rate_after_the_other() {
 }
 
 #[test]
+fn keys_of_others_are_not_overwritten() {
+    let Some(etcd) = start_etcd() else { return };
+    let endpoint = etcd.address.to_string();
+    let run = |more: &[&str]| {
+        let mut loadgen = program(env!("CARGO_BIN_EXE_beach-loadgen"));
+        loadgen.args(["--target", "etcd", "--endpoints", &endpoint, "--no-probe", "--quiet"]);
+        loadgen.args(["--workload", "put", "--preload", "--keys", "20", "--key-size", "10"]);
+        loadgen.args(["--clients", "1", "--warmup", "0s", "--duration", "50ms"]).args(more);
+        String::from_utf8(loadgen.output().unwrap().stderr).unwrap()
+    };
+    assert_eq!(run(&[]), "");
+    assert_eq!(run(&[]), "", "it recognizes its own keys");
+
+    let put =
+        program("etcdctl").args(["--endpoints", &endpoint, "put", "key:000007", "mine"]).output();
+    assert!(put.unwrap().status.success());
+    let said = run(&[]);
+    assert!(said.contains("such as key:000007") && said.contains("nothing was written"), "{said}");
+    assert_eq!(run(&["--overwrite"]), "");
+}
+
+#[test]
 fn a_server_that_stays_away_ends_the_run_and_not_its_report() {
     let Some(etcd) = start_etcd() else { return };
     // The run is given up after 15 s.

@@ -50,7 +50,8 @@ fn loadgen(args: &[&str]) -> Output {
 /// A run of 1.5 s with the output options in `more`. Returns its JSON report.
 fn run(dir: &Path, more: &[&str]) -> Value {
     let (endpoint, json) = (server().to_string(), dir.join("report.json"));
-    let mut args = vec!["--target", "redis", "--endpoints", &endpoint, "--quiet", "--no-probe"];
+    let mut args =
+        vec!["--target", "redis", "--overwrite", "--endpoints", &endpoint, "--quiet", "--no-probe"];
     args.extend(["--clients", "2", "--warmup", "100ms", "--duration", "1500ms"]);
     args.extend(["--json", json.to_str().unwrap()]);
     args.extend(more);
@@ -104,7 +105,15 @@ fn a_report_may_have_a_name_that_is_not_utf8() {
     let (dir, endpoint) = (tempfile::tempdir().unwrap(), server().to_string());
     let json = dir.path().join(OsStr::from_bytes(b"caf\xe9.json"));
     let output = program(env!("CARGO_BIN_EXE_beach-loadgen"))
-        .args(["--target", "redis", "--endpoints", &endpoint, "--quiet", "--no-probe"])
+        .args([
+            "--target",
+            "redis",
+            "--overwrite",
+            "--endpoints",
+            &endpoint,
+            "--quiet",
+            "--no-probe",
+        ])
         .args(["--clients", "1", "--warmup", "10ms", "--duration", "100ms", "--json"])
         .arg(&json)
         .output()
@@ -169,6 +178,7 @@ fn a_run_that_is_interrupted_still_writes_its_report_and_says_so() {
             .args([
                 "--target",
                 "redis",
+                "--overwrite",
                 "--endpoints",
                 &endpoint,
                 "--quiet",
@@ -205,7 +215,16 @@ fn a_run_that_is_interrupted_while_the_machine_is_probed_has_an_empty_report() {
     let (dir, logs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (endpoint, json) = (server().to_string(), dir.path().join("report.json"));
     let mut child = program(env!("CARGO_BIN_EXE_beach-loadgen"))
-        .args(["--target", "redis", "--endpoints", &endpoint, "--workload", "put", "--quiet"])
+        .args([
+            "--target",
+            "redis",
+            "--overwrite",
+            "--endpoints",
+            &endpoint,
+            "--workload",
+            "put",
+            "--quiet",
+        ])
         // If the signal is late, it arrives during the warm-up, which has no results either.
         .args(["--clients", "2", "--warmup", "1h", "--json", json.to_str().unwrap(), "--probe"])
         .arg(logs.path())
@@ -232,7 +251,16 @@ fn the_files_of_a_run_are_written_also_when_nobody_reads_what_it_prints() {
     let [json, html, hlog] = files.each_ref().map(|path| path.to_str().unwrap());
     let endpoint = slow_server(Duration::from_millis(1), Arc::default()).to_string();
     let mut child = program(env!("CARGO_BIN_EXE_beach-loadgen"))
-        .args(["--target", "redis", "--endpoints", &endpoint, "--workload", "put", "--no-probe"])
+        .args([
+            "--target",
+            "redis",
+            "--overwrite",
+            "--endpoints",
+            &endpoint,
+            "--workload",
+            "put",
+            "--no-probe",
+        ])
         .args(["--clients", "2", "--warmup", "0s", "--duration", "1200ms"])
         .args(["--json", json, "--html", html, "--hlog", hlog])
         .stdout(Stdio::piped())
@@ -251,7 +279,16 @@ fn a_run_tells_each_second_how_it_goes() {
     // The preload takes at least 1.2 s, and so does the run.
     let endpoint = slow_server(Duration::from_millis(1), Arc::default()).to_string();
     let output = program(env!("CARGO_BIN_EXE_beach-loadgen"))
-        .args(["--target", "redis", "--endpoints", &endpoint, "--workload", "put", "--no-probe"])
+        .args([
+            "--target",
+            "redis",
+            "--overwrite",
+            "--endpoints",
+            &endpoint,
+            "--workload",
+            "put",
+            "--no-probe",
+        ])
         .args(["--clients", "1", "--preload", "--keys", "1200"])
         .args(["--warmup", "0s", "--duration", "1200ms"])
         .output()
@@ -270,7 +307,16 @@ fn an_open_loop_that_the_server_cannot_keep_is_printed_as_invalid_and_exits_1() 
     // One request at a time with 2 ms each cannot reach 1000 requests per second on any machine.
     let endpoint = slow_server(Duration::from_millis(2), Arc::default()).to_string();
     let output = program(env!("CARGO_BIN_EXE_beach-loadgen"))
-        .args(["--target", "redis", "--endpoints", &endpoint, "--workload", "put", "--no-probe"])
+        .args([
+            "--target",
+            "redis",
+            "--overwrite",
+            "--endpoints",
+            &endpoint,
+            "--workload",
+            "put",
+            "--no-probe",
+        ])
         .args(["--clients", "1", "--rate", "1000", "--warmup", "0s", "--duration", "300ms"])
         .output()
         .unwrap();
@@ -316,7 +362,16 @@ fn a_sweep_ends_where_the_server_does_and_reports_the_knee() {
 fn sweep(html: &Path, json: &Path) -> Value {
     let endpoint = slow_server(Duration::from_millis(2), Arc::default()).to_string();
     let output = program(env!("CARGO_BIN_EXE_beach-loadgen"))
-        .args(["--target", "redis", "--endpoints", &endpoint, "--workload", "put", "--no-probe"])
+        .args([
+            "--target",
+            "redis",
+            "--overwrite",
+            "--endpoints",
+            &endpoint,
+            "--workload",
+            "put",
+            "--no-probe",
+        ])
         .args(["--sweep", "--rate", "1000", "--clients", "1", "--warmup", "0s", "--quiet"])
         .args(["--duration", "150ms", "--json", json.to_str().unwrap(), "--html"])
         .arg(html)
@@ -328,10 +383,40 @@ fn sweep(html: &Path, json: &Path) -> Value {
 }
 
 #[test]
+fn keys_of_others_are_not_overwritten_in_redis() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let server = thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.write_all(b"$4\r\nmine\r\n").unwrap();
+        let mut requests = String::new();
+        stream.read_to_string(&mut requests).unwrap();
+        // The driver connects, too.
+        (requests, listener)
+    });
+    let mut args = vec!["--target", "redis", "--endpoints", &endpoint, "--workload", "put"];
+    args.extend(["--keys", "1", "--clients", "1", "--no-probe"]);
+    let output = loadgen(&args);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("--key-prefix"), "{said}");
+    let (requests, _) = server.join().unwrap();
+    assert!(requests.contains("GET") && !requests.contains("SET"), "{requests}");
+}
+
+#[test]
 fn endpoint_may_be_a_url() {
     let url = format!("http://{}/", server());
     let output = program(env!("CARGO_BIN_EXE_beach-loadgen"))
-        .args(["--target", "redis", "--endpoints", &url, "--workload", "put", "--no-probe"])
+        .args([
+            "--target",
+            "redis",
+            "--overwrite",
+            "--endpoints",
+            &url,
+            "--workload",
+            "put",
+            "--no-probe",
+        ])
         .args(["--clients", "1", "--warmup", "0s", "--duration", "150ms"])
         .output()
         .unwrap();
@@ -383,7 +468,7 @@ fn every_program_has_man_pages_and_completions() {
 #[test]
 fn only_a_terminal_gets_the_summary() {
     let endpoint = server().to_string();
-    let mut args = vec!["--target", "redis", "--endpoints", &endpoint, "--no-probe"];
+    let mut args = vec!["--target", "redis", "--overwrite", "--endpoints", &endpoint, "--no-probe"];
     args.extend(["--clients", "1", "--warmup", "0s", "--duration", "1100ms"]);
     let on_terminal = |more: &[&str]| {
         let mut python = program("python3");

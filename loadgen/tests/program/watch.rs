@@ -90,6 +90,7 @@ fn run(json: &str, html: &str) -> (String, Value) {
             "2",
             "--quiet",
             "--no-probe",
+            "--overwrite",
         ])
         .args(["--warmup", "50ms", "--duration", "1200ms", "--json", json, "--html", html])
         .output()
