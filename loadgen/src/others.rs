@@ -57,8 +57,8 @@ impl ForeignKeys {
 /// Looks for foreign keys in BeachDB.
 pub fn in_beachd(options: ClientOptions, workload: &mut Workload) -> Result<ForeignKeys, String> {
     let mut client = Regions::with_options(options).map_err(|e| e.to_string())?;
-    look(workload, |start, limit| {
-        let options = ScanOptions { limit: Some(limit.into()), ..ScanOptions::range(start, b"") };
+    look(workload, |start, end, limit| {
+        let options = ScanOptions { limit: Some(limit.into()), ..ScanOptions::range(start, end) };
         let entries = client.scan(options).map(|entry| entry.map(|it| (it.key, it.value)));
         entries.collect::<Result<_, _>>().map_err(|e| e.to_string())
     })
@@ -66,31 +66,32 @@ pub fn in_beachd(options: ClientOptions, workload: &mut Workload) -> Result<Fore
 
 /// Looks for foreign keys through etcd's API.
 pub fn in_etcd(options: &DriverOptions, workload: &mut Workload) -> Result<ForeignKeys, String> {
-    // For etcd, this key is the first of all.
-    look(workload, |start, limit| {
-        etcd::scan(options, if start.is_empty() { b"\0" } else { start }, limit)
-    })
+    look(workload, |start, end, limit| etcd::scan(options, start, end, limit))
 }
 
-/// `scan` returns at most so many entries from a key on.
+/// `scan` returns at most so many entries of a range. An empty bound is an open end.
 fn look(
     workload: &mut Workload,
-    mut scan: impl FnMut(&[u8], u32) -> Result<Vec<(Bytes, Bytes)>, String>,
+    mut scan: impl FnMut(&[u8], &[u8], u32) -> Result<Vec<(Bytes, Bytes)>, String>,
 ) -> Result<ForeignKeys, String> {
     let entries = sample_entries(workload) as u32;
-    let (_, end) = workload.range();
+    let (first, end) = workload.range();
     let mut starts = Vec::from_iter((0..SAMPLES).map(|place| workload.key_at(place, SAMPLES)));
     starts.dedup();
-    starts.extend([Vec::new(), end.clone()]);
+    let within = starts.iter().map(|start| (&start[..], &end[..], true));
+    let beside = [(&b""[..], &first[..], false), (&end[..], &b""[..], false)];
 
     let mut found = ForeignKeys::Absent;
-    for start in starts {
-        for (key, value) in scan(&start, entries)? {
+    for (from, to, is_needed) in within.chain(beside) {
+        // The user may have no right to read the keys beside those of the run.
+        let sample =
+            scan(from, to, entries).or_else(|e| if is_needed { Err(e) } else { Ok(Vec::new()) });
+        for (key, value) in sample? {
             // An earlier run may have had more keys, or keys of another size.
             if workload.wrote(&key, &value) {
                 continue;
             }
-            if (&workload.range().0[..]..&end[..]).contains(&&key[..]) && workload.writes(&key) {
+            if is_needed && workload.writes(&key) {
                 return Ok(ForeignKeys::InTheWay(key.to_vec()));
             }
             if found == ForeignKeys::Absent {

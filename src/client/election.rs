@@ -95,7 +95,7 @@ impl Leader {
     }
 
     /// Publishes another value. The error is [`ClientError::Lost`] if this candidate no longer
-    /// leads.
+    /// leads. Take a new [guard](Lock::guard) afterwards.
     pub fn proclaim(&self, client: &mut Client, value: &[u8]) -> Result<(), ClientError> {
         if self.0.commit_guarded(client, Some(value))? { Ok(()) } else { Err(self.0.lost()) }
     }

@@ -164,7 +164,8 @@ impl Lock {
         value: Option<&[u8]>,
     ) -> Result<bool, ClientError> {
         client.core.accept_handle(self.0.lease.0.home())?;
-        Ok(block_on(client.core.commit(&self.0.place.guarded(value)))?.succeeded)
+        let result = block_on(client.core.commit(&self.0.place.guarded(value)))?;
+        Ok(self.0.place.is_held(&result))
     }
 
     pub(super) fn lost(&self) -> ClientError {

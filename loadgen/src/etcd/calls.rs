@@ -62,13 +62,14 @@ pub fn get(key: &[u8]) -> Bytes {
     framed(&RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() })
 }
 
-/// A linearizable read of `limit` keys from `start` on.
+/// A linearizable read of `limit` keys of a range.
 #[must_use]
-pub fn scan(start: &[u8], limit: u32) -> Bytes {
+pub fn scan(start: &[u8], end: &[u8], limit: u32) -> Bytes {
+    // For etcd, this bound is an open end.
+    let bound = |key: &[u8]| Bytes::copy_from_slice(if key.is_empty() { b"\0" } else { key });
     framed(&RangeRequest {
-        key: Bytes::copy_from_slice(start),
-        // For etcd, this end means "after all keys".
-        range_end: Bytes::from_static(b"\0"),
+        key: bound(start),
+        range_end: bound(end),
         limit: limit.into(),
         ..RangeRequest::default()
     })
@@ -109,7 +110,7 @@ mod tests {
     fn requests_match_etcdctl() {
         assert_eq!(put(b"key:000000000007", b"hello"), bytes(PUT_REQUEST));
         assert_eq!(get(b"key:000000000007"), bytes(GET_REQUEST));
-        assert_eq!(scan(b"key:0", 2), bytes(SCAN_REQUEST));
+        assert_eq!(scan(b"key:0", b"", 2), bytes(SCAN_REQUEST));
     }
 
     #[test]

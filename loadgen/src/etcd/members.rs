@@ -95,15 +95,16 @@ fn unreachable_error(causes: &[String]) -> String {
     format!("{}; check that etcd is running, and whether it needs TLS", causes.join("; "))
 }
 
-/// Reads at most `limit` entries from `start` on, at the first endpoint that replies.
+/// Reads at most `limit` entries of a range, at the first endpoint that replies.
 pub fn scan(
     options: &DriverOptions,
     start: &[u8],
+    end: &[u8],
     limit: u32,
 ) -> Result<Vec<(Bytes, Bytes)>, String> {
     let mut cause = String::new();
     for &endpoint in &options.endpoints {
-        let request = calls::scan(start, limit);
+        let request = calls::scan(start, end, limit);
         match call::<RangeResponse>(endpoint, options, options.timeout, Method::Range, request) {
             Ok(range) => return Ok(range.kvs.into_iter().map(|it| (it.key, it.value)).collect()),
             Err(failure) => cause = format!("{endpoint}: {}", failure.classify(Method::Range).1),

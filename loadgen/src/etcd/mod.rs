@@ -100,7 +100,7 @@ impl Protocol for Etcd {
             }
             OpKind::Scan => {
                 let length = workload.scan_length();
-                out.call(id, Method::Range, calls::scan(workload.key(op), length));
+                out.call(id, Method::Range, calls::scan(workload.key(op), b"", length));
             }
             OpKind::Batch => {
                 // If a batch contains a key twice, the last value counts, as with other servers.

@@ -149,7 +149,7 @@ impl Lock {
     async fn commit_guarded(&self, value: Option<&[u8]>) -> Result<bool, ClientError> {
         let write = Write::txn(&self.place.guarded(value))?;
         let result: TxnResult = self.client.send(write).await?;
-        Ok(result.succeeded)
+        Ok(self.place.is_held(&result))
     }
 }
 
@@ -160,7 +160,8 @@ impl Leader {
     }
 
     /// Publishes a new value. The error is [`ClientError::Lost`] if this candidate no longer
-    /// leads. If the future is dropped, the write may still be applied, at most once.
+    /// leads. If the future is dropped, the write may still be applied, at most once. Take a new
+    /// [guard](Lock::guard) afterwards.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), ClientError> {
         let is_held = self.0.commit_guarded(Some(value.as_ref())).await?;
         if is_held { Ok(()) } else { Err(self.0.place.lost()) }

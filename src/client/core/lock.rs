@@ -8,9 +8,12 @@ use super::watch::Watcher;
 use super::{Caller, Driver};
 use crate::{ClientError, LeaseState, TxnBuilder, WatchOptions};
 use beachdb_base::batch::BatchError;
+use beachdb_base::txn::TxnResult;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn};
 use beachdb_base::{LeaseId, Nanos, SequenceNumber, planted};
 use beachdb_proto::{ErrorCode, Opcode, Response, text};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The key of a contender. It exists as long as the contender's lease.
@@ -20,8 +23,9 @@ pub(crate) struct Place {
     key: Vec<u8>,
     created: SequenceNumber,
     lease: LeaseId,
-    /// The contender leads an election, and so may change the key's value.
-    may_proclaim: bool,
+    /// For the candidate of an election, which may change the key's value: the last version at
+    /// which the key is known to have had its place.
+    version: Option<Arc<AtomicU64>>,
 }
 
 impl Place {
@@ -39,23 +43,43 @@ impl Place {
         let mut targets = vec![CompareTarget::Created(self.created)];
         if !planted!(GuardIgnoresLease) {
             targets.push(CompareTarget::Lease(self.lease));
-            // A later put could attach the key again, after the next contender has got the lock.
-            if !self.may_proclaim {
-                targets.push(CompareTarget::Modified(self.created));
-            }
         }
-        let compare =
-            |target| Compare { start: self.key.clone(), end: None, target, is: CompareIs::Equal };
-        targets.into_iter().map(compare).collect()
+        let compare = |target, is| Compare { start: self.key.clone(), end: None, target, is };
+        let mut guard = Vec::from_iter(targets.into_iter().map(|it| compare(it, CompareIs::Equal)));
+
+        // A second put could attach the key again, after the next contender has got the lock. One
+        // put cannot, so a proclamation with an unknown outcome does not end the leadership.
+        if !planted!(GuardIgnoresLease) {
+            guard.push(match &self.version {
+                Some(known) => {
+                    let too_new = CompareTarget::Version(known.load(Ordering::Relaxed) + 2);
+                    compare(too_new, CompareIs::Less)
+                }
+                None => compare(CompareTarget::Modified(self.created), CompareIs::Equal),
+            });
+        }
+        guard
     }
 
-    /// A transaction that succeeds while the guard holds. With a `value`, it also sets the key.
+    /// A transaction that succeeds while the guard holds. With a `value`, it also sets the key. Pass
+    /// its result to [`Self::is_held`].
     pub fn guarded(&self, value: Option<&[u8]>) -> Txn {
         let txn = TxnBuilder::new(()).compare(self.guard());
         match value {
-            Some(value) => txn.update(&self.key, value).build(),
-            None => txn.build(),
+            Some(value) => txn.update(&self.key, value).get(&self.key).build(),
+            None => txn.get(&self.key).build(),
         }
+    }
+
+    /// Whether the guard has held. Later guards then accept the version that the key has now.
+    pub fn is_held(&self, result: &TxnResult) -> bool {
+        if let (Some(known), Some(OpResult::Read { entries, .. })) =
+            (&self.version, result.ops.last())
+            && let [own] = &entries[..]
+        {
+            known.fetch_max(own.version, Ordering::Relaxed);
+        }
+        result.succeeded
     }
 
     pub fn lost(&self) -> ClientError {
@@ -111,8 +135,8 @@ impl<D: Driver> Caller<D> {
                 },
                 _ => return Err(caller.unexpected(Opcode::Txn, &Response::Txn(result))),
             };
-            let may_proclaim = contest == Contest::Election;
-            let place = Place { prefix, key, created, lease: lease.id(), may_proclaim };
+            let version = (contest == Contest::Election).then(|| Arc::new(AtomicU64::new(1)));
+            let place = Place { prefix, key, created, lease: lease.id(), version };
             lease.depend_on(&caller, &place);
             return Ok((lease, place));
         }
@@ -235,7 +259,7 @@ impl<D: Driver> Caller<D> {
         is_over: impl Fn() -> bool,
     ) -> Result<bool, ClientError> {
         let result = self.commit(&place.guarded(None)).await?;
-        if !result.succeeded {
+        if !place.is_held(&result) {
             return Ok(false);
         }
         let mut watcher = Watcher::new(WatchOptions::key(&place.key).from(result.seq.next()));

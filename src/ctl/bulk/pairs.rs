@@ -111,7 +111,7 @@ impl<'a> Pairs<'a> {
 
         let Some(top) = rows.first() else { return Ok(None) };
         let rival = match (likely, named) {
-            (Some(header), _) if header.has_usual_names() || named.is_none() => {
+            (Some(header), _) if header.has_usual_names() || named.is_none() && titles == 0 => {
                 return Ok(Some(header.clone()));
             }
             (_, Some(rival)) => rival,

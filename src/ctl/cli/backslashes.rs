@@ -69,7 +69,6 @@ impl Backslashes {
         let bytes = self.key(what, argument, hex)?;
         if let Some(prefix) = argument.strip_suffix('*')
             && !self.raw
-            && !self.decodes
         {
             let prefix = quote(prefix.as_bytes());
             let advice = match what {
@@ -80,7 +79,7 @@ impl Backslashes {
             };
             return Err(Failure::Usage(format!(
                 "{what} ends with *, but beachctl has no wildcards. {advice}. If * is a part of \
-                 the key, use --raw"
+                 the key, use --raw, or write \\x2a with --escapes"
             )));
         }
         Ok(bytes)

@@ -51,6 +51,12 @@ fn add_line(batch: &mut WriteBatch, line: &[u8], options: &Batch) -> Result<(), 
     let Some((command, args)) = tokens.split_first() else { return Ok(()) };
     let is = |names: &[&str]| names.iter().any(|name| command.is_keyword(name));
     let refused = |e: BatchError| e.to_string();
+    let is_pattern = |word: &Token| !word.quoted && word.bytes.ends_with(b"*");
+    if is(&["del", "delete", "rm", "delrange", "delete-range"]) && args.iter().any(is_pattern) {
+        return Err(
+            "a batch has no wildcards. If * is a part of the key, put the key in quotes".into()
+        );
+    }
     match args {
         [key, value] if is(&["put", "set"]) => batch.put(&key.bytes, &value.bytes).map_err(refused),
         [key] if is(&["del", "delete", "rm"]) => batch.delete(&key.bytes).map_err(refused),

@@ -9,9 +9,6 @@ use beachdb_env::os::OsRandom;
 use nix::unistd::Pid;
 use std::fs;
 
-/// The variable that the processes of one command inherit.
-const VARIABLE: &str = "BEACH_JOB";
-
 /// The processes of one command.
 #[derive(Clone, Copy)]
 pub(super) struct Family {
@@ -30,9 +27,9 @@ impl Family {
         Self { mark: OsRandom::new().next_u64() }
     }
 
-    /// The variable that the command must get.
-    pub fn variable(self) -> (&'static str, String) {
-        (VARIABLE, format!("{:016x}", self.mark))
+    /// The variable that the command must get. Its name is unique, because locks can be nested.
+    pub fn variable(self) -> (String, &'static str) {
+        (format!("BEACH_JOB_{:016X}", self.mark), "1")
     }
 
     /// The members that are outside the command's `group`.

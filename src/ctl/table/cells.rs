@@ -161,6 +161,8 @@ pub struct Evidence {
     marks: [Marks; 2],
     /// A cell has quotes that no writer needs.
     pub has_needless_quotes: bool,
+    /// A cell does not fit a typed column.
+    pub is_not_typed: bool,
     /// A cell is `""`.
     pub has_empty_text: bool,
 }
@@ -285,7 +287,7 @@ impl Evidence {
         let doubt = match (grouped, fraction) {
             _ if given.is_some() || *has_both => None,
             // `443,993` may be a list, and `1.100.200` a version.
-            (Some(cell), None) if !is_european || of_file != Some(decimal) => Some(cell),
+            (Some(cell), _) if !is_european || of_file != Some(decimal) => Some(cell),
             (_, Some(cell)) if decimal == Decimal::Comma && !is_european => Some(cell),
             _ => None,
         };

@@ -38,6 +38,11 @@ impl Cell<'_> {
             && self.written.trim_matches(' ').len() == self.written.len()
     }
 
+    /// Whether the writer may have written it into a typed column.
+    pub fn is_typed(&self) -> bool {
+        self.is_quoted || serde_json::from_str::<&RawValue>(self.text).is_ok()
+    }
+
     /// Appends its value as JSON, in a typed column.
     pub fn write_typed(&self, json: &mut Vec<u8>) {
         let is_value = match self.is_quoted {

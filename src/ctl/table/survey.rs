@@ -177,7 +177,12 @@ impl<'a> Survey<'a> {
             if self.args.text.iter().any(|text| same_name(text, &column.name)) {
                 continue;
             }
-            if self.sheet.layout().typed.get(column.at) == Some(&true) {
+            // Other writers also quote names, but only `table scan` writes nothing but JSON without quotes.
+            let is_typed = self.sheet.layout().typed.get(column.at) == Some(&true)
+                && separator == ','
+                && given.is_none()
+                && !self.findings.evidence[index].is_not_typed;
+            if is_typed {
                 self.sheet.set_type(index, ColumnType::Typed);
             } else if !self.sheet.has_marks || !self.findings.evidence[index].has_needless_quotes {
                 open.push(index);
@@ -254,6 +259,8 @@ impl Findings {
                 Some(cell) if cell.text.is_empty() => evidence.has_empty_text = true,
                 Some(cell) => {
                     evidence.add(line, cell.text);
+                    evidence.is_not_typed |=
+                        layout.typed.get(column.at) == Some(&true) && !cell.is_typed();
                     evidence.has_needless_quotes |= cell.has_needless_quotes(layout.separator);
                 }
                 None => {}

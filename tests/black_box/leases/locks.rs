@@ -172,6 +172,14 @@ fn holder_whose_key_was_changed_notices_it_and_fails_its_guard() {
     let guard = leader.lock().guard();
     leader.proclaim(&mut client, b"second").unwrap();
     assert!(client.txn().compare(guard.clone()).commit().unwrap().succeeded);
-    client.put(leader.lock().key(), b"third").unwrap();
+    for value in [b"third", b"forth", b"fifth"] {
+        leader.proclaim(&mut client, value).unwrap();
+    }
+    let (key, guard) = (leader.lock().key(), leader.lock().guard());
+    assert!(client.txn().compare(guard.clone()).commit().unwrap().succeeded);
+    client.txn().put(key, b"detached").commit().unwrap();
+    assert!(!client.txn().compare(guard.clone()).commit().unwrap().succeeded);
+    client.put_with_lease(key, b"attached", leader.lock().lease().id()).unwrap();
     assert!(!client.txn().compare(guard).commit().unwrap().succeeded);
+    assert!(!leader.lock().verify(&mut client).unwrap());
 }
