@@ -40,6 +40,7 @@ struct HeadRow {
     line: u64,
     key: String,
     value: String,
+    has_tab: bool,
 }
 
 impl HeadRow {
@@ -110,8 +111,14 @@ impl<'a> Pairs<'a> {
         }
 
         let Some(top) = rows.first() else { return Ok(None) };
+        // A row with an empty last cell may be the header itself, unless a blank line follows it.
+        let is_apart = |header: &HeadRow| {
+            rows[..titles].last().is_none_or(|title| !title.has_tab || title.line + 1 < header.line)
+        };
         let rival = match (likely, named) {
-            (Some(header), _) if header.has_usual_names() || named.is_none() && titles == 0 => {
+            (Some(header), _)
+                if header.has_usual_names() || named.is_none() && is_apart(header) =>
+            {
                 return Ok(Some(header.clone()));
             }
             (_, Some(rival)) => rival,
@@ -136,7 +143,12 @@ impl<'a> Pairs<'a> {
             let text = String::from_utf8_lossy(&bytes[..bytes.len().min(100)]);
             text.trim().trim_matches('"').to_lowercase()
         };
-        HeadRow { line: self.first_line, key: cell(0), value: cell(1) }
+        HeadRow {
+            line: self.first_line,
+            key: cell(0),
+            value: cell(1),
+            has_tab: self.row.fields().len() > 1,
+        }
     }
 
     fn check(mut self, mut progress: Progress) -> Result<(), String> {

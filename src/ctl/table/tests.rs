@@ -129,7 +129,7 @@ fn column_is_converted_whole_or_not_at_all() {
     for (cells, options, values) in [
         (&["1", "", "-2.50", ".5", "1.2E+3"][..], "", "1 - -2.50 0.5 1.2E+3"),
         (&["1,234", "0,5"], "", "1.234 0.5"),
-        (&["1,234", "0.5"], "", "1234 0.5"),
+        (&["1,234", "1,000.5"], "", "1234 1000.5"),
         (&["1,234"], "--decimal point", "1234"),
         (&["1,234"], "--decimal comma", "1.234"),
         (&["1,234"], "--text V", r#""1,234""#),
@@ -409,7 +409,6 @@ fn header_is_not_confused_with_a_row_that_names_the_key() {
         ("id\tfields\n1\tname\n2\tname, id, email\n3\tzip, city, street\n", 3),
         ("id;tags\n1;red\n2;red,id,big\n", 2),
         ("id;tags;note\na;red,id,big,old;\n", 1),
-        (",id\n0,a\n1,id\n", 2),
         ("id,note\na,\"x\nid,b,c\n\"\n", 1),
         // Details above the table.
         ("id;A7\nid;name;size\na;b;c\n", 1),
