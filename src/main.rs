@@ -3,8 +3,8 @@
 //!
 //! Exit codes: 0 stopped as asked, 1 failed, 2 wrong usage.
 
-use beachdb::env::os::{self, CachingAllocator, OsClock, OsDisk, OsRandom};
-use beachdb::env::{Env, ReservingDisk};
+use beachdb_env::os::{self, CachingAllocator, OsClock, OsDisk, OsRandom};
+use beachdb_env::{Env, ReservingDisk};
 use beachdb_server::config::{self, Command, DemoArgs, Given, ShowError};
 use beachdb_server::etcd_flags::{self, CommandLine, Invocation};
 use beachdb_server::{self as server, Logging, etcd_dir};
@@ -80,7 +80,7 @@ fn run() -> i32 {
     if let Err(e) = etcd_dir::check_start(&OsDisk::new(), &config) {
         return code(Err(e));
     }
-    let logging = match Logging::start_for(&config, Arc::new(OsClock::new())) {
+    let logging = match Logging::start(&config, Arc::new(OsClock::new())) {
         Ok(logging) => logging,
         Err(e) => return code(Err(format!("cannot start the log: {e}"))),
     };
@@ -93,10 +93,7 @@ fn run() -> i32 {
 fn run_demo(words: &[OsString]) -> i32 {
     let matches = DemoArgs::command().get_matches_from(words);
     let port = *matches.get_one("port").expect("it has a default");
-    code(match matches.value_source("port") {
-        Some(ValueSource::DefaultValue) => beachdb_demo::run_on_free_ports(port),
-        _ => beachdb_demo::run(port),
-    })
+    code(beachdb_demo::run(port, matches.value_source("port") == Some(ValueSource::DefaultValue)))
 }
 
 /// The commands that run no daemon.
@@ -114,7 +111,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
         _ => None,
     };
     if let Some(dir) = dir {
-        if let Err(e) = etcd_dir::check(&disk, dir) {
+        if let Err(e) = etcd_dir::check(&disk, dir, None) {
             return code(Err(e));
         }
         server::keep_modes_of(dir);
@@ -127,14 +124,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
         Command::Recover(args) => {
             let env = Env { disk: Arc::new(disk_with_reserve(&args.data_dir)), ..os::env() };
             let jump = given.recovery_jump();
-            code(server::recover::run_with_jump(
-                args,
-                jump,
-                &env,
-                &mut random,
-                &mut input,
-                &mut out,
-            ))
+            code(server::recover::run(args, jump, &env, &mut random, &mut input, &mut out))
         }
         Command::Restore(args) => match given.load(&disk) {
             Ok(config) => {

@@ -7,7 +7,7 @@
     reason = "a test that reads the repository's files and writes a capture"
 )]
 
-use beachdb::proto::text::from_hex;
+use beachdb_proto::text::from_hex;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::Command;

@@ -3,7 +3,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test that reads the source tree and a binary")]
 
-use beachdb::base::planted::{Bug, PRESENT};
+use beachdb_base::planted::{Bug, PRESENT};
 use std::collections::BTreeMap;
 use std::path::Path;
 

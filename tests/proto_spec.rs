@@ -9,18 +9,18 @@
 mod leases;
 mod peer;
 
-use beachdb::base::access::{AccessChange, Rights, SECRET, Secret, Token, User, Verifier};
-use beachdb::base::batch::{BatchRef, WriteBatch};
-use beachdb::base::change::{Change, ChangeKind, Changes};
-use beachdb::base::conditions::{Expect, FailedCondition};
-use beachdb::base::txn::{Entry, OpResult, TxnResult};
-use beachdb::base::{
+use beachdb_base::access::{AccessChange, Rights, SECRET, Secret, Token, User, Verifier};
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::change::{Change, ChangeKind, Changes};
+use beachdb_base::conditions::{Expect, FailedCondition};
+use beachdb_base::txn::{Entry, OpResult, TxnResult};
+use beachdb_base::{
     LeaseId, LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, SequenceNumber,
 };
-use beachdb::proto::explain::{batch_json, explain, explain_batch, frame_json};
-use beachdb::proto::frame::{CrcPolicy, Decoded, FLAG_EXPLAIN, FLAG_NO_CRC, decode};
-use beachdb::proto::text::{from_hex, to_hex, txn};
-use beachdb::proto::{
+use beachdb_proto::explain::{batch_json, explain, explain_batch, frame_json};
+use beachdb_proto::frame::{CrcPolicy, Decoded, FLAG_EXPLAIN, FLAG_NO_CRC, decode};
+use beachdb_proto::text::{from_hex, to_hex, txn};
+use beachdb_proto::{
     AdminRequest, AuthRequest, ConditionFailed, Effect, ErrorCode, ErrorReply, HelloReply,
     HelloRequest, KeyList, MonitorRequest, MultiGetReply, Opcode, REPLY_BIT, Registered, Request,
     Response, ScanEntry, ScanRange, ScanReply, ScanRequest, Staleness, TraceRequest,
@@ -199,7 +199,7 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         Effect::NotApplied,
         "nothing was sent for too long",
     );
-    beachdb::proto::response::encode_connection_error(&mut closing, 0, &idle);
+    beachdb_proto::response::encode_connection_error(&mut closing, 0, &idle);
     let hello_request = HelloRequest {
         min_version: 1,
         max_version: 1,
@@ -218,9 +218,9 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
         leader: "10.0.0.2:7400".into(),
         ..ErrorReply::new(ErrorCode::NotLeader, Effect::NotApplied, "node 2 leads")
     });
-    let child = beachdb::base::region::Region {
-        id: beachdb::base::RegionId(2),
-        range: beachdb::base::region::KeyRange::new(b"m", b""),
+    let child = beachdb_base::region::Region {
+        id: beachdb_base::RegionId(2),
+        range: beachdb_base::region::KeyRange::new(b"m", b""),
         epoch: 1,
         addresses: vec!["10.0.0.2:7500".into()],
         ..Default::default()

@@ -6,7 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "a test that reads the repository's own files")]
 
 use beachdb::engine::snapshot::SnapshotBody;
-use beachdb::proto::text::from_hex;
+use beachdb_proto::text::from_hex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;

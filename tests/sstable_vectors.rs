@@ -5,11 +5,11 @@
 //! change of the format.
 #![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
-use beachdb::base::SequenceNumber;
-use beachdb::base::hash::key_hash;
-use beachdb::base::internal_key::{ValueKind, pack_trailer};
-use beachdb::env::os::OsDisk;
-use beachdb::env::{Disk, OpenMode};
+use beachdb_base::SequenceNumber;
+use beachdb_base::hash::key_hash;
+use beachdb_base::internal_key::{ValueKind, pack_trailer};
+use beachdb_env::os::OsDisk;
+use beachdb_env::{Disk, OpenMode};
 use beachdb_sstable::filter::{self, FILTER_BLOOM};
 use beachdb_sstable::{BloomPolicy, BuildOptions, Compression, FilterPolicy, Table, TableBuilder};
 use serde_json::{Value, json};

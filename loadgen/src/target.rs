@@ -11,11 +11,11 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_client::Login;
 use beachdb_proto::frame::{self, CrcPolicy, FrameHeader};
-use beachdb_proto::internal::{ClusterIdentity, named_leader};
 use beachdb_proto::{
     AuthRequest, CONNECTION_OPCODE, Effect, ErrorCode, ErrorReply, HelloRequest, Opcode,
     PROTOCOL_VERSION, REPLY_BIT, Request, Response,
 };
+use beachdb_proto::{ClusterIdentity, named_leader};
 use beachdb_proto::{ScanRange, ScanRequest};
 use bytes::Bytes;
 use std::io::Write;

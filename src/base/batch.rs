@@ -404,7 +404,6 @@ impl WriteBatch {
     }
 
     /// The batch that raises the limit on a user's login tokens, from its entry on.
-    #[doc(hidden)]
     #[must_use]
     pub fn many_logins() -> Self {
         let mut batch = Self::no_op();
@@ -422,7 +421,6 @@ impl WriteBatch {
     }
 
     /// A [creation](Self::creation) after which times and batches are recorded.
-    #[doc(hidden)]
     #[must_use]
     pub fn creation_with_timeline() -> Self {
         let mut batch = Self::creation();
@@ -448,7 +446,6 @@ impl WriteBatch {
     }
 
     /// The batch that records the time of a sequence number.
-    #[doc(hidden)]
     #[must_use]
     pub fn time_mark(mark: TimeMark) -> Self {
         let mut batch = Self::no_op();
@@ -659,8 +656,7 @@ impl WriteBatch {
 
     /// The log entry for a transaction, [without its reads](Txn::without_reads). It adds the place
     /// of each put's value in the entry to `places`.
-    #[doc(hidden)]
-    pub fn txn_entry_with_places(
+    pub fn txn_entry(
         txn: &TxnRef<'_>,
         is_large: bool,
         places: &mut Vec<std::ops::Range<usize>>,

@@ -111,7 +111,6 @@ impl Change {
     }
 
     /// Whether the change may concern several keys.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_range_delete(&self) -> bool {
         matches!(self.kind, ChangeKind::DeleteRange { .. })

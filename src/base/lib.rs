@@ -43,7 +43,6 @@ macro_rules! planted {
 pub mod access;
 #[cfg(feature = "full")]
 pub mod address;
-#[doc(hidden)]
 pub mod backoff;
 pub mod backup;
 pub mod batch;
@@ -53,7 +52,6 @@ pub mod change;
 #[cfg(feature = "full")]
 pub mod character;
 pub mod checksum;
-mod compat;
 pub mod conditions;
 pub mod dump;
 pub mod hash;
@@ -69,25 +67,20 @@ mod membership_history;
 pub mod memory;
 #[cfg(feature = "full")]
 mod nearest;
-#[doc(hidden)]
 pub mod new_history;
 pub mod planted;
-#[doc(hidden)]
 pub mod query;
 mod reader;
 pub mod recorder;
 pub mod region;
-#[doc(hidden)]
 pub mod shell;
 #[cfg(feature = "full")]
 pub mod text_reader;
-#[doc(hidden)]
 pub mod timeline;
 #[cfg(feature = "full")]
 pub mod trace;
 pub mod txn;
 pub mod units;
-#[doc(hidden)]
 pub mod usage;
 #[cfg(feature = "full")]
 mod variables;

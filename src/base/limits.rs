@@ -349,7 +349,6 @@ pub const MAX_REQUEST_MEMORY_BYTES: u64 = 2 << 30;
 pub const MIN_REQUEST_MEMORY_BYTES: u64 = 160 << 20;
 /// The smallest memory for requests and replies. Below [`MIN_REQUEST_MEMORY_BYTES`], very large
 /// requests and replies are still served, but may exceed the memory.
-#[doc(hidden)]
 pub const LEAST_REQUEST_MEMORY_BYTES: u64 = 32 << 20;
 
 /// The limits on the memory that clients can occupy on a node, by use. All follow from the setting
@@ -411,7 +410,6 @@ impl RequestMemory {
 
     /// The memory of the watches that wait for changes. Those of etcd's API need about as much
     /// again for their calls.
-    #[doc(hidden)]
     #[must_use]
     pub fn watch_bytes(&self) -> usize {
         (self.input_bytes / 8 * 5).max(self.queued_bytes.saturating_mul(2))
@@ -419,7 +417,6 @@ impl RequestMemory {
 
     /// The memory for incomplete large requests, except the largest one. On a small node, the rest
     /// of `input_bytes` is room for that request.
-    #[doc(hidden)]
     #[must_use]
     pub fn admitted_input_bytes(&self) -> usize {
         self.input_bytes.min(self.queued_bytes.saturating_mul(MAX_INPUT_BYTES / MAX_QUEUED_BYTES))
@@ -427,7 +424,6 @@ impl RequestMemory {
 
     /// The memory for replies against which large reads are admitted. With little memory, the rest
     /// of `output_bytes` only gives the longest reply room.
-    #[doc(hidden)]
     #[must_use]
     pub fn admitted_output_bytes(&self) -> usize {
         self.output_bytes.min(self.queued_bytes.saturating_mul(MAX_OUTPUT_BYTES / MAX_QUEUED_BYTES))

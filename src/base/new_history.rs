@@ -61,7 +61,6 @@ impl NewHistory {
     /// floating-point numbers are exact.
     pub const MAX_BASE: SequenceNumber = SequenceNumber(1 << 52);
     /// The smallest and the largest fixed jump.
-    #[doc(hidden)]
     pub const FIXED_JUMPS: (u64, u64) = (MIN_JUMP, RECOVERED_SEQ_STEP);
     pub(crate) const BYTES: usize = 24;
 
@@ -78,7 +77,6 @@ impl NewHistory {
 
     /// Ignores the clock, and skips `jump` revisions after `last`, in addition to the bump.
     /// `with_lead` is the function that applies [`NewHistory::after`] for the data.
-    #[doc(hidden)]
     #[must_use]
     pub fn fixed(self, last: SequenceNumber, jump: u64, with_lead: impl Fn(Self) -> Self) -> Self {
         // Each replica adds the lead, so the entry must leave it out.
@@ -89,7 +87,6 @@ impl NewHistory {
 
     /// The history that follows this one at the Unix time `wall_ms`. It is `None` if this one does
     /// not follow the clock, or if the clock has not advanced. The bump has become the lead.
-    #[doc(hidden)]
     #[must_use]
     pub fn renewed(self, wall_ms: u64) -> Option<Self> {
         let clock = Self::clock_at(wall_ms);
@@ -163,7 +160,6 @@ impl NewHistory {
     }
 
     /// The warning for a jump from `last` after which revisions no longer fit into 32 bits.
-    #[doc(hidden)]
     #[must_use]
     pub fn width_warning(self, last: SequenceNumber) -> Option<String> {
         let base = self.base(last);

@@ -35,7 +35,6 @@ mod result;
 pub use borrowed::TxnRef;
 pub(crate) use borrowed::{Encoding, Values};
 pub use execution::{ExecutedOps, ExecutedRead, ReadPart};
-#[doc(hidden)]
 pub use indexed_reads::IndexedReads;
 pub use plan::{Change, DeletedRange, Plan, State, TxnSummary};
 pub use refusal::TxnRefusal;

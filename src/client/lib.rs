@@ -113,8 +113,7 @@ mod core;
 pub mod election;
 mod endpoints;
 mod error;
-#[doc(hidden)]
-pub mod internal;
+mod inspection;
 pub mod lease;
 pub mod lock;
 mod login;
@@ -160,9 +159,22 @@ pub use watch::{ChangesReply, Watch, WatchOptions};
 
 pub use beachdb_tls::{ClientTls, Identity, TlsError};
 
+// These serve BeachDB's own tools and its simulator. They may change in any release.
+#[cfg(feature = "tokio")]
+#[doc(hidden)]
+pub use aio::{
+    client::client_on,
+    runtime::{Runtime, Socket, Task},
+};
+#[doc(hidden)]
+pub use {
+    crate::core::{Addresses, home::Home},
+    inspection::{ask_node, clients_once, cluster_uid, router_in},
+    survey::{SurveyError, survey},
+};
+
 use crate::core::Caller;
 use crate::core::connect::Subject;
-use crate::core::home::Home;
 use crate::core::keys::{Write, check_key};
 use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, Secret};

@@ -38,7 +38,7 @@ use crate::{Client, ClientError, Written};
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb_proto::internal::named_leader;
+use beachdb_proto::named_leader;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
 use std::collections::{BTreeMap, VecDeque};
 

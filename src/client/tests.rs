@@ -838,6 +838,6 @@ fn a_node_is_asked_again_without_a_login_only_after_the_code_busy() {
         let login = Some(Login { user: "app".into(), token });
         let options = ClientOptions { login, timeout: LONG, ..ClientOptions::new([endpoint]) };
 
-        assert_eq!(internal::ask_node(options, Client::ping).is_ok(), is_asked_again, "{code}");
+        assert_eq!(crate::ask_node(options, Client::ping).is_ok(), is_asked_again, "{code}");
     }
 }

@@ -42,20 +42,12 @@ const START: Duration = Duration::from_secs(15);
 const PORT_ATTEMPTS: usize = 20;
 
 /// Runs the demo until a signal ends it. Clients connect to `port`, and the other ports follow it.
+/// If it `may_move`, it tries higher ports when one is in use.
 ///
 /// # Errors
 /// A port is in use, or the nodes cannot start. The text says what to do.
-pub fn run(port: u16) -> Result<(), String> {
-    serve(port, 1)
-}
-
-/// Like [`run`], but tries higher ports if one is in use.
-#[doc(hidden)]
-pub fn run_on_free_ports(port: u16) -> Result<(), String> {
-    serve(port, PORT_ATTEMPTS)
-}
-
-fn serve(port: u16, attempts: usize) -> Result<(), String> {
+pub fn run(port: u16, may_move: bool) -> Result<(), String> {
+    let attempts = if may_move { PORT_ATTEMPTS } else { 1 };
     let is_stopped = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP, SIGQUIT] {
         signal_hook::flag::register(signal, Arc::clone(&is_stopped))

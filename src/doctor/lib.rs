@@ -7,7 +7,7 @@
 //! | [`rules`] | The rules, each with its findings and remedies |
 //! | [`new_cluster`] | The notice that a cluster was formed minutes ago |
 
-mod compat;
+mod error_texts;
 pub mod new_cluster;
 pub mod rules;
 pub mod survey;

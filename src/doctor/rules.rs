@@ -15,7 +15,7 @@ pub(crate) mod states;
 mod syncs;
 
 use super::{Finding, Level};
-use crate::compat::{self, Silence};
+use crate::error_texts::{self, Silence};
 use crate::survey::{Answer, Survey, grouped, time};
 use beachdb_proto::documents::{CertificateExpiry, Link, Member, RosterEntry, Stalls};
 use beachdb_terminal::text::{or_dash, size};
@@ -320,7 +320,8 @@ fn voters(survey: &Survey) -> Vec<Finding> {
         let mut what = format!("{} {verb} not respond; {then}", named(&down));
 
         // The kernel accepts connections for a process that does not run.
-        let is_paused = |node: &u64| matches!(compat::silence(&reason(&[*node])), Silence::Timeout);
+        let is_paused =
+            |node: &u64| matches!(error_texts::silence(&reason(&[*node])), Silence::Timeout);
         let paused: Vec<u64> = down.iter().copied().filter(is_paused).collect();
         if !paused.is_empty() {
             what = format!("{what} ({} may be paused)", named(&paused));
@@ -355,7 +356,7 @@ fn voters(survey: &Survey) -> Vec<Finding> {
 
 /// How to bring back a node, given the last error of the connection to it.
 fn revival(error: &str) -> &'static str {
-    match compat::silence(error) {
+    match error_texts::silence(error) {
         Silence::PortClosed => "its port is closed, so start the node",
         Silence::HostUnreachable => {
             "its host cannot be reached, so check the machine and the network. The machine may be paused"
@@ -494,12 +495,12 @@ fn read_only(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     }
     let reason = answer.status.read_only.as_deref()?;
     let free = answer.status.disk_free_bytes.map_or("?".to_owned(), size);
-    let (why, todo) = if compat::cannot_flush(reason) {
+    let (why, todo) = if error_texts::cannot_flush(reason) {
         (
             "it cannot write tables",
             "check the disk for errors, and the owner of the files. The node accepts puts again as soon as it can write tables",
         )
-    } else if compat::lacks_inodes(reason) {
+    } else if error_texts::lacks_inodes(reason) {
         (
             "its disk has no inodes left for new files",
             "delete files of any size on its disk, such as many small files of another program, or old checkpoints. The node accepts puts again \

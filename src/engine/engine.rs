@@ -104,13 +104,11 @@ impl Engine {
 
     /// Compresses new dense sstables, whatever the options say. Every release that reads them also
     /// reads LZ4, so this prevents no snapshot or downgrade.
-    #[doc(hidden)]
     pub const fn compress_dense_tables(&mut self) {
         self.cx.compresses_dense = true;
     }
 
     /// Chooses whether new dense sstables separate their superseded versions (format version 4).
-    #[doc(hidden)]
     pub const fn write_sections(&mut self, has_sections: bool) {
         self.cx.writes_sections = has_sections;
     }
@@ -248,7 +246,7 @@ impl Engine {
     pub fn pressure(&self) -> Pressure {
         // Data whose compaction waits must not delay writers permanently.
         let backlog = (!self.compaction_waits()).then_some(self.compaction.picker.backlog());
-        Pressure::of_backlog(self.cx.memtables.fill(), backlog, &self.cx.options.compaction)
+        Pressure::of(self.cx.memtables.fill(), backlog, &self.cx.options.compaction)
     }
 
     /// Why writes should be refused, if the disk was full at the last flush.
@@ -322,7 +320,6 @@ impl Engine {
 
     /// Returns a function that reads a key at a sequence number. That number must precede all
     /// writes in the active memtable. The function blocks on the disk.
-    #[doc(hidden)]
     pub fn frozen_reader(
         &self,
     ) -> impl Fn(&[u8], SequenceNumber) -> Result<Option<crate::VersionedValue>, EngineError>
@@ -344,7 +341,6 @@ impl Engine {
     }
 
     /// The job that measures the first keys of a range, which must have no reserved keys.
-    #[doc(hidden)]
     #[must_use]
     pub fn usage(&self, from: UsageCursor, end: Option<Vec<u8>>) -> UsageJob {
         UsageJob::new(&self.cx, from, end)
@@ -625,7 +621,6 @@ impl Engine {
 
     /// The job that builds a snapshot up to the entry `through` without a flush; `None` unless a
     /// frozen memtable ends with this entry.
-    #[doc(hidden)]
     #[must_use]
     pub fn unflushed_snapshot(&self, through: LogIndex) -> Option<UnflushedSnapshot> {
         UnflushedSnapshot::new(&self.cx, self.outgoing.clone(), through)
@@ -791,7 +786,6 @@ impl Engine {
     /// Gives every background policy one turn, and starts the work that is due. Each owner calls it
     /// regularly, even while idle. With `log_is_large`, the owner requests a flush so that it can
     /// release its log. Returns whether a flush has started.
-    #[doc(hidden)]
     pub fn maintain(&mut self, now: Nanos, log_is_large: bool) -> bool {
         // These come first, because they may freeze the memtable or request a compaction.
         self.tick(now);
@@ -841,7 +835,6 @@ impl Engine {
     }
 
     /// Continues the census, and measures the requests to which a compaction yields.
-    #[doc(hidden)]
     pub fn observe(&mut self, now: Nanos) {
         if self.is_installing() {
             return;
@@ -900,14 +893,12 @@ impl Engine {
     }
 
     /// The estimated live data, history, and garbage.
-    #[doc(hidden)]
     #[must_use]
     pub fn space(&self) -> Space {
         self.compaction.picker.census.space(&self.cx)
     }
 
     /// The estimated keys, and their changes since the start. It reads nothing.
-    #[doc(hidden)]
     #[must_use]
     pub fn key_counts(&self) -> beachdb_base::usage::KeyCounts {
         self.cx.memtables.key_counts(self.compaction.picker.census.keys(&self.cx))
@@ -952,7 +943,6 @@ impl Engine {
     }
 
     /// The active memtable, and then the frozen ones, newest first. The lessons draw them.
-    #[doc(hidden)]
     pub fn memtables(&self) -> impl Iterator<Item = &crate::memtable::Memtable> {
         let frozen = self.cx.memtables.frozen().iter().rev().map(|frozen| &*frozen.memtable);
         std::iter::once(self.cx.memtables.active()).chain(frozen)

@@ -96,7 +96,6 @@ mod census;
 mod changes;
 pub mod checkpoint;
 pub mod compaction;
-mod compat;
 mod context;
 mod counted;
 pub mod db;

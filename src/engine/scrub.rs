@@ -283,7 +283,7 @@ impl Scrub {
         match std::mem::replace(&mut self.log, Log::None) {
             Log::None => true,
             Log::At(kind, dir) => {
-                match LogCheck::new(Arc::clone(&self.disk), kind, dir) {
+                match LogCheck::new(Arc::clone(&self.disk), kind, dir, 0) {
                     Ok(check) => self.log = Log::Checking(Box::new(check)),
                     Err(error) => self.fault(&error),
                 }

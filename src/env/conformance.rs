@@ -5,7 +5,7 @@
 
 use super::os::OsDisk;
 use super::sim::{SimDisk, SimRandom};
-use super::{DirEntry, DirFate, Disk, File, IoResult, LockGuard, OpenMode};
+use super::{DirFate, Disk, File, IoResult, OpenMode};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -444,55 +444,4 @@ fn random_calls_give_the_same_answers_on_both() {
         }
         twins.compare();
     }
-}
-
-/// A disk with only the methods that 0.1.0 required.
-struct FirstReleaseDisk<'a>(&'a dyn Disk);
-
-impl Disk for FirstReleaseDisk<'_> {
-    fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>> {
-        self.0.open(path, mode)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> IoResult<()> {
-        self.0.rename(from, to)
-    }
-    fn remove(&self, path: &Path) -> IoResult<()> {
-        self.0.remove(path)
-    }
-    fn hard_link(&self, from: &Path, to: &Path) -> IoResult<()> {
-        self.0.hard_link(from, to)
-    }
-    fn remove_dir(&self, dir: &Path) -> IoResult<()> {
-        self.0.remove_dir(dir)
-    }
-    fn list(&self, dir: &Path) -> IoResult<Vec<DirEntry>> {
-        self.0.list(dir)
-    }
-    fn create_dir_all(&self, dir: &Path) -> IoResult<()> {
-        self.0.create_dir_all(dir)
-    }
-    fn sync_dir(&self, dir: &Path) -> IoResult<()> {
-        self.0.sync_dir(dir)
-    }
-    fn lock(&self, path: &Path) -> IoResult<Box<dyn LockGuard>> {
-        self.0.lock(path)
-    }
-    fn free_bytes(&self, dir: &Path) -> IoResult<u64> {
-        self.0.free_bytes(dir)
-    }
-    fn exists(&self, path: &Path) -> IoResult<bool> {
-        self.0.exists(path)
-    }
-}
-
-#[test]
-fn code_for_the_first_release_implements_a_disk_and_overwrites_a_file() {
-    on_both(|disk, dir| {
-        let disk = FirstReleaseDisk(disk);
-        assert_eq!(disk.hold_dir(dir).unwrap().fate().unwrap(), DirFate::InPlace);
-
-        let file = create(&disk, &dir.join("a"), b"beach");
-        file.overwrite_at(2, b"n").unwrap();
-        assert_eq!(content(&*file), b"bench");
-    });
 }

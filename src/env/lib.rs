@@ -16,11 +16,9 @@
 //! a [`Job`]: a closure over immutable inputs that is submitted to a [`Lane`]. The completion, with
 //! the job's id, is returned as an event.
 
-mod compat;
 #[cfg(test)]
 mod conformance;
 mod memory;
-#[doc(hidden)]
 pub mod net;
 pub mod os;
 mod reserve;
@@ -30,7 +28,6 @@ pub mod sim;
 
 pub use memory::memory_limit;
 pub use reserve::Reserve;
-#[doc(hidden)]
 pub use reserve_file::{RESERVE_FILE_NAME, ReservingDisk};
 
 use beachdb_base::Nanos;
@@ -171,14 +168,12 @@ pub trait Disk: Send + Sync {
     fn free_bytes(&self, dir: &Path) -> IoResult<u64>;
     /// Keeps `bytes` of the free space from other programs, if this disk can do that. The owner of
     /// the data directory calls it regularly.
-    #[doc(hidden)]
     fn keep_reserve(&self, _bytes: u64) {}
     /// The size of the file system of `dir`; `None` if it is not known.
     fn total_bytes(&self, _dir: &Path) -> IoResult<Option<u64>> {
         Ok(None)
     }
     /// Whether the files in `dir` are kept in memory, as on a tmpfs.
-    #[doc(hidden)]
     fn is_in_memory(&self, _dir: &Path) -> bool {
         false
     }
@@ -194,10 +189,7 @@ pub trait Disk: Send + Sync {
         true
     }
     /// Keeps a directory open, to detect later whether it was renamed, removed, or unmounted.
-    /// The default detects nothing, and always reports [`DirFate::InPlace`].
-    fn hold_dir(&self, _dir: &Path) -> IoResult<Arc<dyn HeldDir>> {
-        Ok(Arc::new(compat::UnwatchedDir))
-    }
+    fn hold_dir(&self, dir: &Path) -> IoResult<Arc<dyn HeldDir>>;
     /// Whether `path` exists.
     fn exists(&self, path: &Path) -> IoResult<bool>;
     /// The path with all symbolic links resolved. It remains valid if the process changes its
@@ -223,10 +215,6 @@ pub trait File: Send + Sync + fmt::Debug {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> IoResult<usize>;
     /// Writes all of `data` at `offset`. After an error any part of it may have been written.
     fn write_at(&self, offset: u64, data: &[u8]) -> IoResult<()>;
-    /// The same as [`File::write_at`], for bytes that the file already has. BeachDB never calls it.
-    fn overwrite_at(&self, offset: u64, data: &[u8]) -> IoResult<()> {
-        self.write_at(offset, data)
-    }
     /// Starts writing `len` bytes from `offset` to the disk, without waiting. A later sync then has
     /// less to write, and delays syncs of other files less. This is only a hint: a failed write is
     /// reported by the later sync.
@@ -245,12 +233,10 @@ pub trait File: Send + Sync + fmt::Debug {
     /// This is only a hint.
     fn read_soon(&self, _offset: u64, _len: u64) {}
     /// Takes disk space for `len` bytes from `offset`, and extends the file with zeros if needed.
-    #[doc(hidden)]
     fn allocate(&self, offset: u64, len: u64) -> IoResult<()> {
         extend_with_zeros(self, offset + len)
     }
     /// The part of the length that takes disk space. It is smaller in a sparse or compressed file.
-    #[doc(hidden)]
     fn allocated_bytes(&self) -> IoResult<u64> {
         self.len()
     }
@@ -265,7 +251,6 @@ pub trait File: Send + Sync + fmt::Debug {
     }
     /// Whether it is certain that the file is on a local file system, has no name, and is open
     /// nowhere else, in any process. Changing it then affects no reader.
-    #[doc(hidden)]
     fn is_last_handle(&self) -> bool {
         false
     }
@@ -455,18 +440,15 @@ pub trait Jobs: Send + Sync {
     fn outstanding(&self) -> usize;
     /// Calls `work` in the background after `pause`, and again after each pause that it returns.
     /// This is for owners without an event loop. A simulated environment has no timers.
-    #[doc(hidden)]
     fn start_timer(&self, _pause: Duration, _work: TimerWork) -> Option<Timer> {
         None
     }
 }
 
 /// The work of a [`Timer`]. It returns the pause before its next call.
-#[doc(hidden)]
 pub type TimerWork = Box<dyn FnMut() -> Duration + Send>;
 
 /// A running timer. After it is dropped, its work no longer runs.
-#[doc(hidden)]
 pub type Timer = Box<dyn Send + Sync>;
 
 /// The clock, the file system, and the background jobs. A clone shares them.

@@ -64,7 +64,6 @@ impl Reserve {
 
     /// Restores the usual size, because the added space is no longer needed. If the last
     /// measurement covers that size, the shortage ends without the additional eighth.
-    #[doc(hidden)]
     pub fn cancel_added(&mut self) {
         self.added = 0;
         self.is_low &= self.free_bytes.is_some_and(|free| free < self.bytes);

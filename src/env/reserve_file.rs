@@ -63,7 +63,6 @@ impl ReservingDisk {
 
     /// The same, but the disk counts as full when the files in `dir` have `capacity` bytes. A tmpfs
     /// may be larger than the memory that the process may use.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(disk: Arc<dyn Disk>, dir: PathBuf, capacity: Option<u64>) -> Self {
         Self(Arc::new(ReserveFile { disk, dir, capacity, state: Mutex::default() }))

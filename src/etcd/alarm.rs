@@ -10,7 +10,7 @@ use crate::cluster::summary;
 use crate::messages::{AlarmMember, AlarmRequest, AlarmResponse};
 use crate::{Code, Status};
 use beachdb_base::access::AccessChange;
-use beachdb_proto::internal::Summary;
+use beachdb_proto::Summary;
 
 const GET: i32 = 0;
 const ACTIVATE: i32 = 1;

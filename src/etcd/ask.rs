@@ -1,15 +1,15 @@
 //! [`Ask`]: an operation that owns its bytes, so that it can wait in a queue.
 
 use crate::Status;
-use crate::internal::{NodePort, ScratchJob};
 use crate::token::Credentials;
+use crate::{NodePort, ScratchJob};
 use beachdb_base::access::{AccessEntry, Secret, SlowSalt};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::MAX_ADDRESS_BYTES;
 use beachdb_base::txn::{Txn, TxnOp, TxnRef};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::internal::{Command, History, Operation, Subject, TxnCommand, WatchCommand};
 use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest, Opcode};
+use beachdb_proto::{Command, History, Operation, Subject, TxnCommand, WatchCommand};
 use std::rc::Rc;
 
 /// The bytes that are counted for a request in addition to its keys and values.

@@ -5,10 +5,10 @@
 //! A waiting task registers its id for the event, and [`Calls`](crate::Calls) polls the task when
 //! the event occurs. A task may be polled spuriously, so every wait checks its condition.
 
+use crate::ApiSettings;
 use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::deflection::{self, Attempt, Availability, DEFLECTED, Deflections, Departures, Retry};
-use crate::internal::ApiSettings;
 use crate::login::{self, CallLogin, Logins};
 use crate::memory::NodeMemory;
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
@@ -21,7 +21,7 @@ use beachdb_base::access::{AccessChange, SERVER_USER};
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::internal::{Description, History, Refusal, Reply, Subject, found_bytes};
+use beachdb_proto::{Description, History, Refusal, Reply, Subject, found_bytes};
 use beachdb_proto::{Effect, ErrorCode, Response};
 use bytes::Buf;
 use slotmap::{Key, SlotMap};
@@ -132,7 +132,7 @@ pub(crate) struct CallState {
 pub(crate) struct Shared {
     pub now: Nanos,
     pub view: NodeView,
-    /// See [`NodePort::history_from`](crate::internal::NodePort::history_from).
+    /// See [`NodePort::history_from`](crate::NodePort::history_from).
     pub history_from: SequenceNumber,
     /// `None`: the call has ended, but its id is still in use.
     pub calls: SlotMap<CallId, Option<Box<CallState>>>,
@@ -172,10 +172,10 @@ pub(crate) struct Shared {
     pub logins: Logins,
     pub counts: CountCache,
     /// All connections of an event loop share this.
-    pub encoded_events: Option<Rc<crate::internal::EncodedEvents>>,
+    pub encoded_events: Option<Rc<crate::EncodedEvents>>,
     /// The node's condition in the first run after the last probe was opened.
     pub condition: Condition,
-    /// See [`Health::barrier`](crate::internal::Health::barrier).
+    /// See [`Health::barrier`](crate::Health::barrier).
     pub barrier: Option<&'static str>,
     pub availability: Availability,
     /// The connection ends after its open calls.

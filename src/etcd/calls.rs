@@ -12,7 +12,6 @@
 use crate::ask::Ask;
 use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent, Work};
 use crate::deflection::{Availability, Deflections, Retry};
-use crate::internal::{EncodedEvents, NodePort};
 use crate::login::Logins;
 use crate::memory::{FEW_BYTES, NodeMemory};
 use crate::observer::CallStart;
@@ -21,11 +20,12 @@ use crate::{
     Code, Codec, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease, login,
     members, probe, range, roles, snapshot, users, watch,
 };
+use crate::{EncodedEvents, NodePort};
 use beachdb_base::access::SERVER_USER;
 use beachdb_base::checksum;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
-use beachdb_proto::internal::Reply;
+use beachdb_proto::Reply;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
 use bytes::Bytes;
 use slotmap::Key;
@@ -194,7 +194,6 @@ impl Calls {
     }
 
     /// Delivers the node's reply to a request.
-    #[doc(hidden)]
     pub fn deliver(&mut self, id: u64, reply: Reply) {
         let shared = &mut *self.shared.borrow_mut();
         let Some(Sent { task, is_watch, is_page, is_server }) = shared.sent.remove(&id) else {
@@ -206,13 +205,11 @@ impl Calls {
     }
 
     /// Lets the watches share their encoded events with those of other connections.
-    #[doc(hidden)]
     pub fn share_events(&mut self, events: Rc<EncodedEvents>) {
         self.shared.borrow_mut().encoded_events = Some(events);
     }
 
     /// Lets the calls recognize retries of calls that other connections have refused.
-    #[doc(hidden)]
     pub fn share_deflections(&mut self, deflections: &Rc<RefCell<Deflections>>) {
         self.shared.borrow_mut().node_deflections = Rc::clone(deflections);
     }
@@ -227,14 +224,12 @@ impl Calls {
     }
 
     /// The time by which a task needs a tick, if the regular ones are too rare.
-    #[doc(hidden)]
     #[must_use]
     pub fn tick_by(&self) -> Option<Nanos> {
         self.shared.borrow().tick_by
     }
 
     /// Frees old refusals, even if the connection is idle.
-    #[doc(hidden)]
     pub fn expire(&mut self, now: Nanos) {
         let mut shared = self.shared.borrow_mut();
         shared.deflections.expire(now);
@@ -255,7 +250,6 @@ impl Calls {
     }
 
     /// Lets the tasks continue, and passes their requests to the node.
-    #[doc(hidden)]
     pub fn poll(&mut self, now: Nanos, node: &mut dyn NodePort) {
         let barrier = node.barrier();
         if barrier.is_some() {
@@ -343,7 +337,6 @@ impl Calls {
 
     /// Tells the node about a user who is still valid, if an open call has one. The node knows only
     /// the last user of a connection. That user may have been deleted.
-    #[doc(hidden)]
     pub fn note_valid_user(&mut self, node: &mut dyn NodePort) {
         let shared = &mut *self.shared.borrow_mut();
         Logins::look_up_again(shared);
@@ -404,43 +397,36 @@ impl Calls {
     }
 
     /// The same for a connection that is about to end.
-    #[doc(hidden)]
     pub fn wind_down(&mut self) {
         self.shared.borrow_mut().is_winding_down = true;
         self.end_endless();
     }
 
     /// Ends the gRPC streams of watches and renewals.
-    #[doc(hidden)]
     pub fn end_resumable(&mut self) {
         self.end_all(|call| call.is_resumable);
     }
 
     /// Call it before new input arrives.
-    #[doc(hidden)]
     pub fn set_availability(&mut self, availability: Availability) {
         self.shared.borrow_mut().availability = availability;
     }
 
-    #[doc(hidden)]
-    pub fn set_settings(&mut self, settings: crate::internal::ApiSettings) {
+    pub fn set_settings(&mut self, settings: crate::ApiSettings) {
         self.shared.borrow_mut().settings = settings;
     }
 
     /// Call it before each run.
-    #[doc(hidden)]
     pub fn set_memory(&mut self, memory: Option<NodeMemory>) {
         self.shared.borrow_mut().memory = memory;
     }
 
     /// The number of refusals for lack of memory since the last call.
-    #[doc(hidden)]
     pub fn take_refusals(&mut self) -> u64 {
         std::mem::take(&mut self.shared.borrow_mut().refusals)
     }
 
     /// The calls that hold much undecoded input, each with its bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn incomplete(&self) -> Vec<(CallId, usize)> {
         let shared = self.shared.borrow();
@@ -450,7 +436,6 @@ impl Calls {
     }
 
     /// Ends one of these calls to free its input.
-    #[doc(hidden)]
     pub fn refuse_incomplete(&mut self, id: CallId) {
         self.shared.borrow_mut().end(id, Status::TOO_MANY_REQUESTS);
     }

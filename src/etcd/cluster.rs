@@ -2,13 +2,13 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, unexpected};
-use crate::messages::current::{HashKvResponse, StatusResponse};
 use crate::messages::{Empty, HashKvRequest, HeaderResponse, MoveLeaderRequest};
+use crate::messages::{HashKvResponse, StatusResponse};
 use crate::range::{Read, after, check_kept};
 use crate::{Code, Output, Status, watch};
 use beachdb_base::{Nanos, NodeId, SequenceNumber, checksum};
-use beachdb_proto::internal::{Description, Subject, Summary};
 use beachdb_proto::{AdminRequest, Response};
+use beachdb_proto::{Description, Subject, Summary};
 use bytes::Bytes;
 
 /// Defragment leaves at least this much of its timeout for the response.

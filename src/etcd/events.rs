@@ -18,7 +18,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::limits::{MAX_SCAN_ENTRIES, MAX_TXN_READS};
 use beachdb_base::txn::{Entry, Txn};
-use beachdb_proto::internal::History;
+use beachdb_proto::History;
 use prost::Message;
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -6,8 +6,8 @@
 
 use crate::call::Call;
 use crate::deflection::Availability;
+use crate::messages::HealthCheckRequest;
 use crate::messages::HealthCheckResponse;
-use crate::messages::current::HealthCheckRequest;
 use crate::probe::read_failure;
 use crate::{Code, Status};
 

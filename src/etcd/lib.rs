@@ -18,7 +18,7 @@
 //! | `call` | what a task can wait for |
 //! | `ask` | what a task can ask of the node |
 //! | `memory` | how much the tasks of all connections may keep |
-//! | `internal`, `compat` | the interface to the node; [`Backend`], its released form |
+//! | `port` | the interface to the node |
 //! | `outage` | calls at a node that is starting or has no leader |
 //! | `timeout` | the time limit that a client sets for a call that waits |
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
@@ -48,14 +48,11 @@ mod call;
 mod calls;
 mod cluster;
 mod codec;
-mod compat;
 mod deflection;
 mod election;
 mod encoded_events;
 mod events;
 mod health;
-#[doc(hidden)]
-pub mod internal;
 mod json;
 mod kv;
 mod lease;
@@ -65,6 +62,7 @@ mod memory;
 pub mod messages;
 mod observer;
 mod outage;
+mod port;
 mod probe;
 mod range;
 mod roles;
@@ -72,6 +70,8 @@ mod route;
 mod scratch;
 mod snapshot;
 mod status;
+#[cfg(test)]
+mod testing;
 mod timeout;
 mod token;
 mod users;
@@ -82,13 +82,20 @@ pub use bolt::Source;
 pub use call::CallId;
 pub use calls::{Calls, NodeView, Output};
 pub use codec::{Codec, Rope};
-pub use compat::Backend;
+pub use deflection::{Availability, DEFLECTED, Deflections};
+pub use encoded_events::EncodedEvents;
+pub use memory::NodeMemory;
+pub use observer::WatchFigure;
 pub use observer::{CallObserver, GrpcMethod};
+pub use port::{Accounts, ApiSettings, Health, NodePort};
 pub use probe::{Condition, Probe, ReadFailures};
 pub use route::{Head, Opening, Refusal, host_name, is_browser, is_etcd_path, route};
+pub use scratch::{NewScratchFile, ScratchFile, ScratchJob};
 pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};
+pub use snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wal};
 pub use status::{Code, Status};
 pub use token::LoginInputs;
+pub use version::Version;
 
 /// The version of etcd that BeachDB reports by default. Clients choose their features by it.
 pub const ETCD_VERSION: &str = "3.6.14";

@@ -7,9 +7,9 @@
 //! - A token is reported as invalid only after the node has applied all acknowledged logins.
 //! - An open call counts as a use of its token.
 
+use crate::Accounts;
 use crate::ask::Ask;
 use crate::call::{Call, CallId, Shared, unexpected};
-use crate::internal::Accounts;
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
 use crate::token::{Credentials, LoginInputs, SealedToken};
 use crate::{Code, Status};

@@ -22,7 +22,7 @@ use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::address::Address;
 use beachdb_base::limits::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 use beachdb_base::{NodeId, ReplicaId, SequenceNumber};
-use beachdb_proto::internal::{Description, MemberList, RosterLine, Subject};
+use beachdb_proto::{Description, MemberList, RosterLine, Subject};
 
 /// How long a call waits for the leader to make its change. etcdctl gives up after 5 s.
 const PATIENCE_NS: u64 = 2_500_000_000;

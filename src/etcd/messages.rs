@@ -50,8 +50,6 @@ macro_rules! messages {
     )*};
 }
 
-pub(crate) mod current;
-
 messages! {
     /// The header of every response.
     ResponseHeader {
@@ -287,6 +285,9 @@ messages! {
         [string, repeated, tag = "8"] errors: Vec<String>,
         [int64, tag = "9"] db_size_in_use: i64 = "dbSizeInUse",
         [bool, tag = "10"] is_learner: bool = "isLearner",
+        [string, tag = "11"] storage_version: String = "storageVersion",
+        [int64, tag = "12"] db_size_quota: i64 = "dbSizeQuota",
+        [message, optional, tag = "13"] downgrade_info: Option<Empty> = "downgradeInfo",
     }
     /// Maintenance.Alarm.
     AlarmRequest {
@@ -313,12 +314,18 @@ messages! {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [uint32, tag = "2"] hash: u32,
         [int64, tag = "3"] compact_revision: i64,
+        [int64, tag = "4"] hash_revision: i64,
     }
     /// A part of the file that Maintenance.Snapshot sends.
     SnapshotResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [uint64, tag = "2"] remaining_bytes: u64,
         [bytes = "bytes", tag = "3"] blob: Bytes,
+        [string, tag = "4"] version: String,
+    }
+    /// Check and Watch of grpc.health.v1.Health.
+    HealthCheckRequest {
+        [string, tag = "1"] service: String,
     }
     /// A lease in the file of Maintenance.Snapshot.
     StoredLease {

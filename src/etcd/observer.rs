@@ -14,17 +14,14 @@ pub struct GrpcMethod(Method);
 
 impl GrpcMethod {
     /// The methods whose series etcd's dashboard needs even before their first call.
-    #[doc(hidden)]
     pub const ON_DASHBOARD: [Self; 3] =
         [Self(Method::Range), Self(Method::Watch), Self(Method::LeaseKeepAlive)];
 
     /// The methods that have their own metrics.
-    #[doc(hidden)]
     pub const RANGE_AND_TXN: [Self; 3] =
         [Self(Method::Range), Self(Method::RangeStream), Self(Method::Txn)];
 
     /// Whether it waits for another client, so that its duration is no sign of a slow server.
-    #[doc(hidden)]
     #[must_use]
     pub const fn waits_for_lock(self) -> bool {
         matches!(self.0, Method::Lock | Method::Campaign)
@@ -63,13 +60,10 @@ impl GrpcMethod {
 /// Counts the calls of all connections.
 pub trait CallObserver {
     /// A call has begun.
-    #[doc(hidden)]
     fn started(&self, _method: GrpcMethod) {}
     /// A stream has received and sent this many further messages.
-    #[doc(hidden)]
     fn streamed(&self, _method: GrpcMethod, _received: u64, _sent: u64) {}
     /// A figure of the watches has changed.
-    #[doc(hidden)]
     fn add(&self, _figure: WatchFigure, _change: i64) {}
     /// A call has ended after `ns` nanoseconds. `code` is `None` if its client has canceled it
     /// before its deadline.

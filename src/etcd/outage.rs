@@ -110,28 +110,10 @@ pub(crate) async fn try_to_catch_up(call: &Call) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Backend, CallId, Calls, Codec, Output};
+    use crate::testing::FakeNode;
+    use crate::{CallId, Calls, Codec, Output};
 
     const SECOND_NS: u64 = 1_000_000_000;
-
-    struct Node {
-        has_leader: bool,
-    }
-
-    impl Backend for Node {
-        fn view(&self) -> NodeView {
-            let has_leader = self.has_leader;
-            NodeView { has_leader, election_timeout_ns: SECOND_NS, ..NodeView::default() }
-        }
-
-        fn request(&mut self, _: u64, _: beachdb_proto::Request<'_>, _: Nanos, _: usize) {
-            assert!(self.has_leader, "the node would refuse this request");
-        }
-
-        fn end_wait(&mut self, _: u64) {}
-
-        fn include_previous(&mut self, _: u64) {}
-    }
 
     /// Opens a call with `hasleader`, and returns its output after each second.
     fn outputs<const N: usize>(method: Method, has_leader: [bool; N]) -> [Option<Output>; N] {
@@ -153,7 +135,12 @@ mod tests {
             calls.tick();
             while calls.is_runnable() {
                 let now = Nanos::ZERO.plus(second as u64 * SECOND_NS);
-                calls.run(now, &mut Node { has_leader: has_leader[second] });
+                let has_leader = has_leader[second];
+                let view =
+                    NodeView { has_leader, election_timeout_ns: SECOND_NS, ..NodeView::default() };
+                let mut node =
+                    FakeNode::new(view, |_| assert!(has_leader, "the node would refuse this"));
+                calls.poll(now, &mut node);
             }
             calls.take_output_of(id)
         })

@@ -17,7 +17,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
-use beachdb_proto::internal::History;
+use beachdb_proto::History;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 

@@ -11,7 +11,7 @@ use crate::users::{self, existing};
 use crate::{Code, Status};
 use beachdb_base::access::{ADMIN_ROLE, AccessChange, Rights, RoleChange, RoleStep};
 use beachdb_base::region::KeyRange;
-use beachdb_proto::internal::UserList;
+use beachdb_proto::UserList;
 
 /// The rights of etcd's types of permissions, by number.
 pub(crate) const RIGHTS: [Rights; 3] = [

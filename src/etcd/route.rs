@@ -168,7 +168,6 @@ pub struct Opening {
 
 impl Opening {
     /// The same call from a peer that may not be the library in its user agent.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_unknown_peer(self) -> Self {
         Self { retry: Retry::Unknown, ..self }

@@ -4,7 +4,7 @@
 
 use beachdb_base::access::AccessRefusal;
 use beachdb_base::batch::BatchError;
-use beachdb_proto::internal::{Cause, Refusal};
+use beachdb_proto::{Cause, Refusal};
 use beachdb_proto::{Effect, ErrorCode};
 use std::borrow::Cow;
 

@@ -11,7 +11,7 @@ use beachdb_base::access::{
     ADMIN_ROLE, AccessChange, AccessRefusal, User, Verifier, common_name_mark,
 };
 use beachdb_base::limits::MAX_TOKEN_BYTES;
-use beachdb_proto::internal::{Description, ListedUser, Subject, UserList};
+use beachdb_proto::{Description, ListedUser, Subject, UserList};
 
 /// etcd enables authentication only if this user is an admin.
 pub(crate) const ROOT_USER: &str = "root";

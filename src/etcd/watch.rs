@@ -28,7 +28,7 @@ use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
 use beachdb_base::change::{Change, Changes};
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::internal::{Cause, Refusal};
+use beachdb_proto::{Cause, Refusal};
 use beachdb_proto::{ErrorCode, Response};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -495,25 +495,9 @@ impl Watch {
 mod tests {
     use super::*;
     use crate::route::Method;
-    use crate::{Backend, Calls, Codec, Opening};
-    use beachdb_proto::{Effect, ErrorReply, Request};
-
-    /// The ids of its unanswered watches.
-    struct Node(Vec<u64>);
-
-    impl Backend for Node {
-        fn view(&self) -> NodeView {
-            NodeView { has_leader: true, max_held_bytes: 1 << 20, ..NodeView::default() }
-        }
-
-        fn request(&mut self, id: u64, _: Request<'_>, _: Nanos, _: usize) {
-            self.0.push(id);
-        }
-
-        fn end_wait(&mut self, _: u64) {}
-
-        fn include_previous(&mut self, _: u64) {}
-    }
+    use crate::testing::FakeNode;
+    use crate::{Calls, Codec, Opening};
+    use beachdb_proto::{Effect, ErrorReply};
 
     #[test]
     fn new_watch_asks_again_if_a_write_precedes_the_history() {
@@ -526,14 +510,21 @@ mod tests {
             needs_leader: false,
             retry: crate::deflection::Retry::Unknown,
         };
-        let (mut calls, mut node) = (Calls::default(), Node(Vec::new()));
+        let mut calls = Calls::default();
+        let ids_of_watches = |calls: &mut Calls| {
+            let mut ids = Vec::new();
+            let view =
+                NodeView { has_leader: true, max_held_bytes: 1 << 20, ..NodeView::default() };
+            calls.poll(Nanos::ZERO, &mut FakeNode::new(view, |command| ids.push(command.id)));
+            ids
+        };
         let id = calls.open(Nanos::ZERO, opening);
         calls.receive(id, br#"{"create_request":{"key":"aw=="}}"#, true);
-        calls.run(Nanos::ZERO, &mut node);
+        let first = ids_of_watches(&mut calls).pop().unwrap();
 
         let too_old = ErrorReply::new(ErrorCode::SnapshotTooOld, Effect::None, "");
-        calls.reply(node.0.pop().unwrap(), &Response::Error(too_old));
-        calls.run(Nanos::ZERO, &mut node);
-        assert_eq!((calls.take_output_of(id), node.0.len()), (None, 1));
+        calls.deliver(first, Response::Error(too_old).into());
+        assert_eq!(ids_of_watches(&mut calls).len(), 1);
+        assert_eq!(calls.take_output_of(id), None);
     }
 }

@@ -125,6 +125,28 @@ pub struct NodeConfig {
     pub boot_id: Option<String>,
     /// Whether the node emits [`Action::Observed`](crate::Action::Observed).
     pub observe: bool,
+    /// Large transactions use range deletes above this number of keys. It must be the same on every
+    /// node. Only tests change it, to reach range deletes with little data.
+    pub max_tombstones: usize,
+    /// A blank node waits this long before it forms a cluster from [`Bootstrap::Initial`]. The
+    /// members of an existing cluster must dial it within this time.
+    pub listen_ns: Option<u64>,
+    /// The peer addresses of the other nodes in `--initial-cluster`. While the node is blank, it asks
+    /// them for their cluster.
+    pub listed: Vec<String>,
+    /// The node watches its health. The driver must then carry its pulses.
+    pub watches_health: bool,
+    /// A leader that watches its health offers the leadership to a better voter.
+    pub moves_leader: bool,
+    /// Dense sstables use LZ4, whatever `compression` is.
+    pub compresses_dense_tables: bool,
+    /// The name that the node publishes in the roster: 1 to 260 bytes of printable ASCII without
+    /// spaces.
+    pub name: Option<String>,
+    /// The node does not publish its peer address, because the driver has only guessed it.
+    pub keeps_address: bool,
+    /// STATUS reports that the node was started with etcd's flags.
+    pub has_etcd_flags: bool,
 }
 
 /// The settings that may change while a node runs. [`NodeConfig`] has fields with the same names.
@@ -145,6 +167,8 @@ pub struct Tuning {
     pub request_memory: RequestMemory,
     /// Free space below which puts are refused.
     pub reserve_bytes: u64,
+    /// The memory for the recent changes that watches read.
+    pub change_buffer_bytes: usize,
 }
 
 impl NodeConfig {
@@ -191,6 +215,15 @@ impl NodeConfig {
             logins: Logins::default(),
             boot_id: None,
             observe: false,
+            max_tombstones: limits::MAX_TXN_RANGE_KEYS,
+            listen_ns: None,
+            listed: Vec::new(),
+            watches_health: false,
+            moves_leader: false,
+            compresses_dense_tables: false,
+            name: None,
+            keeps_address: false,
+            has_etcd_flags: false,
         }
     }
 

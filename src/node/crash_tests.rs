@@ -8,7 +8,7 @@
 
 use super::*;
 use crate::test_requests::{delete_batch, put_batch, write_as, write_request};
-use crate::testing::internal::{Driver, Host};
+use crate::testing::{Driver, Host};
 use beachdb_base::Nanos;
 use beachdb_base::NodeId;
 use beachdb_base::SequenceNumber;

@@ -2,8 +2,8 @@
 
 use crate::directory::recover::{NewCluster, Recovery};
 use crate::test_requests::write_request;
-use crate::testing::internal::{Links, SimCluster};
-use crate::{Bootstrap, Event, LinkStatus, NodeConfig, Origin, PeerFacts, StateMachine};
+use crate::testing::{Links, SimCluster};
+use crate::{Bootstrap, Event, LinkStatus, NodeConfig, Origin, PeerFacts};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::sim::CrashKind;
 use beachdb_proto::{ErrorCode, Request, Response};

@@ -635,6 +635,12 @@ impl<'a> Lines<'a> {
     }
 }
 
+/// The identity in a data directory, even if a recovery was interrupted there. Blocks.
+pub fn stored_identity(disk: &dyn Disk, dir: &Path) -> Option<Identity> {
+    let file = IdentityFile::read(disk, &dir.join(NAME)).ok()?;
+    (!file.removed && !file.restoring).then_some(file.identity)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,9 +1,8 @@
 //! The node: Raft, the log, the state machine, and the protocol joined, without sockets. It decides
 //! which requests are admitted, what is proposed, what is applied, and when each reply is sent.
 //!
-//! It is sans-I/O: it takes a client's command or another [`Event`], and appends what the driver
-//! must do. Programs use [`Node::step`] for both, which appends [`Action`]s.
-//! Blocking work leaves as jobs ([`beachdb_env::Jobs`]) and comes back as [`Event::JobDone`]. The
+//! It is sans-I/O: it takes a client's command or another [`Event`], and appends the [`Action`]s
+//! of the driver. Blocking work leaves as jobs ([`beachdb_env::Jobs`]) and comes back as [`Event::JobDone`]. The
 //! server drives it, and unit tests have their own driver.
 //!
 //! [`Node`] passes each event to its owner. Each folder owns its state and uses only those below
@@ -56,24 +55,11 @@
 //! The server owns bytes and connections, Raft decides what a quorum is, and the engine stores the
 //! data. The driver carries messages between nodes.
 
-/// The `self` of `self` or `mut self`.
-macro_rules! receiver {
-    ($this:ident) => {
-        $this
-    };
-    (mut $this:ident) => {
-        $this
-    };
-}
-
 mod cluster;
-mod compat;
 mod config;
 mod directory;
 mod figures;
 mod identity;
-#[doc(hidden)]
-pub mod internal;
 mod last_syncs;
 mod node;
 mod replica;
@@ -109,23 +95,28 @@ mod trace_tests;
 
 pub use cluster::maintenance::{CheckpointStatus, VerifyStatus};
 pub use cluster::wire;
-pub use compat::state_machine::StateMachine;
+pub use cluster::{comparison::ReplicasStatus, rivals::RivalStatus};
 pub use config::{Bootstrap, Logins, NodeConfig, Tuning};
 pub use directory::backup::BackupFile;
+pub use directory::import::import_members;
 pub use directory::import::{ImportedState, import};
+pub use directory::jump::jump_warnings;
+pub use directory::lockout::lockout_advice;
 pub use directory::open::{OpenError, UnfitError};
 pub use directory::recover::{NewCluster, RecoverError, Recovery, RecoveryPlan};
 pub use directory::rejoin::{RejoinError, Rejoined, Stated, rejoin};
-pub use directory::restore::{
-    RestoreError, RestoreOptions, RestorePlan, Restored, restore, restore_checkpoint,
-};
+pub use directory::restore::{RestoreError, RestoreOptions, RestorePlan, Restored, restore};
+pub use directory::seed::Seed;
 pub use directory::verify::{DirKind, VerifyError, verify_dir};
 pub use figures::{Figures, Outcomes, Recent, Tally};
+pub use identity::stored_identity;
 pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, MAX_CLUSTER_ID_BYTES, is_cluster_id};
+pub use identity::{ETCD_BLOCKER, has_data_besides};
 pub use last_syncs::LogSync;
-pub use node::{Node, Parts};
+pub use node::Node;
 pub use replica::apply::ReplayStatus;
 pub use replica::apply::conditions::ConditionStats;
+pub use replica::apply::history_cuts::{CutReason, CutStatus};
 pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::lifecycle::NodeState;
 pub use replica::machine::engine::EngineMachine;
@@ -141,6 +132,7 @@ pub use replica::rows::leases::LeaseStats;
 pub use replica::rows::sessions::{RowError, SessionStats};
 pub use replica::snapshots::receive::SnapshotReceiveCounters;
 pub use replica::snapshots::send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
+pub use replica::{descent, handshake};
 pub use requests::admission::service_rate::ServiceRate;
 pub use requests::admission::{BusyCounts, BusyReason, QueueStatus, RequestCounters};
 pub use status::{
@@ -154,3 +146,4 @@ pub use types::{
     FEATURE_SESSION_SHARES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, FEATURES, FatalError,
     LOG_FEATURES, Observed, Origin, PeerFacts,
 };
+pub use types::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};

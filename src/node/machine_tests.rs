@@ -1,4 +1,4 @@
-//! What every [`StateMachine`] does, run over the engine and over its twin in a map.
+//! What every [`Machine`] does, run over the engine and over its twin in a map.
 
 use crate::EngineMachine;
 use crate::MachineOutcome;
@@ -6,7 +6,7 @@ use crate::ReadFault;
 use crate::SliceRange;
 use crate::SnapshotSink;
 use crate::SnapshotSource;
-use crate::StateMachine;
+use crate::replica::machine::*;
 use crate::test_requests::put_batch;
 use crate::testing::map_machine::MapMachine;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 type Rows = Vec<(Vec<u8>, Bytes)>;
 
 /// A machine that can be made, and found again by a new process.
-pub(super) trait Kind: StateMachine {
+pub(super) trait Kind: Machine {
     fn make(env: &Env) -> Self;
     fn reopen(self, env: &Env) -> Self;
 }

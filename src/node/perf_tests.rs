@@ -11,7 +11,7 @@ use beachdb_proto::ErrorCode;
 use beachdb_proto::Opcode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
-use beachdb_raft_log::RaftLog;
+use beachdb_proto::{Command, Refusal, Reply};
 use std::time::Duration;
 
 const CONNECTIONS: u64 = 64;
@@ -46,12 +46,7 @@ fn waiting_watches_cost_a_put_less_than_5_us() {
     assert!(keys.max(ranges) - without < 5_000.0);
 }
 
-fn watch(
-    node: &mut Node<RaftLog, EngineMachine>,
-    now: Nanos,
-    (n, is_range): (u64, bool),
-    out: &mut Vec<Action>,
-) {
+fn watch(node: &mut Node, now: Nanos, (n, is_range): (u64, bool), out: &mut Vec<Action>) {
     let start = format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)) + "/";
     let end = format!("{start}{}", if is_range { "z" } else { "\0" });
     let request = Request::Watch {
@@ -63,7 +58,12 @@ fn watch(
     };
     let origin = Origin { conn: 1_000 + n, request_id: 1 };
     let deadline = now.plus(10_000_000_000);
-    node.step(now, Event::Request { origin, request, deadline, received_at: now, bytes: 80 }, out);
+    node.submit(
+        now,
+        origin.conn,
+        Command::of_request(origin.request_id, request, now, deadline, 80),
+        out,
+    );
 }
 
 /// Nanoseconds of the loop's processor time that a put takes while so many watches wait for keys
@@ -90,7 +90,7 @@ fn put_ns(keys: u64, ranges: u64) -> f64 {
         let turn = env.clock.now();
         env.jobs.poll(&mut done);
         for completion in done.drain(..) {
-            node.step(env.clock.now(), Event::JobDone(completion), &mut out);
+            node.handle(env.clock.now(), Event::JobDone(completion), &mut out);
         }
         if node.is_ready() && asked < watches {
             (0..watches).for_each(|n| watch(&mut node, turn, (n, n >= keys), &mut out));
@@ -110,22 +110,23 @@ fn put_ns(keys: u64, ranges: u64) -> f64 {
                 let now = env.clock.now();
                 let request = Request::Write { opcode: Opcode::Put, batch };
                 let deadline = now.plus(10_000_000_000);
-                let event =
-                    Event::Request { origin, request, deadline, received_at: now, bytes: 200 };
-                node.step(now, event, &mut out);
+                let command = Command::of_request(origin.request_id, request, now, deadline, 200);
+                node.submit(now, origin.conn, command, &mut out);
             }
         }
         if node.next_wakeup().is_some_and(|at| at <= turn) {
-            node.step(env.clock.now(), Event::Tick, &mut out);
+            node.handle(env.clock.now(), Event::Tick, &mut out);
         }
-        node.step(env.clock.now(), Event::EndOfTurn, &mut out);
+        node.handle(env.clock.now(), Event::EndOfTurn, &mut out);
         for effect in out.drain(..) {
             match effect {
-                Action::Reply { origin, response: Response::Written { .. }, .. } => {
+                Action::Reply { origin, reply: Reply::Done(Response::Written { .. }), .. } => {
                     answered += 1;
                     free.push(origin);
                 }
-                Action::Reply { origin, response: Response::Error(e), .. } => {
+                Action::Reply {
+                    origin, reply: Reply::Refused(Refusal { error: e, .. }), ..
+                } => {
                     assert_eq!(e.code, ErrorCode::Busy, "{e}");
                     free.push(origin);
                 }

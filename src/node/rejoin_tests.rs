@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::test_requests::{put_batch, write_request};
-use crate::testing::internal::Host;
+use crate::testing::Host;
 use beachdb_base::Nanos;
 use beachdb_base::{NodeId, ReplicaId, checksum};
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk};

@@ -6,7 +6,7 @@ mod from_files;
 use super::*;
 use crate::rejoin_tests::{CRASHES, OLD, env_of, files, host_of, open, running, used};
 use crate::test_requests::{error, get_request, put_batch, write_request};
-use crate::testing::internal::Host;
+use crate::testing::Host;
 use beachdb_base::ClusterUid;
 use beachdb_base::Membership;
 use beachdb_base::Nanos;
@@ -124,14 +124,14 @@ fn check_restored(disk: &SimDisk, incarnation: u64, context: &str) {
 fn a_checkpoint_becomes_a_cluster_of_one_with_what_was_applied_before_it() {
     let disk = copied();
     let before = files(&disk, &Path::new("/").join(COPY));
-    let done = restore(&env_of(&disk), &plan(7)).unwrap();
+    let done = restore(&env_of(&disk), &plan(7), &Default::default(), &mut None).unwrap();
     assert_eq!((done.linked, done.copied_bytes), (done.description.tables, 0));
     disk.crash(CrashKind::PowerLoss);
     disk.restart();
     check_restored(&disk, 7, "restored");
     check_restored(&disk, 7, "once more");
     assert_eq!(files(&disk, &Path::new("/").join(COPY)), before, "the checkpoint is only read");
-    let error = restore(&env_of(&disk), &plan(8)).unwrap_err();
+    let error = restore(&env_of(&disk), &plan(8), &Default::default(), &mut None).unwrap_err();
     assert!(matches!(error, RestoreError::NotEmpty { .. }), "{error}");
     let mut host = running(&disk);
     assert!(has(&mut host, "after"), "the source goes on");
@@ -151,7 +151,13 @@ fn a_checkpoint_that_was_copied_here_a_moment_ago_is_restored_durably() {
     }
     for seed in beachdb_env::sim::sweep(0..4) {
         let disk = base.fork(seed);
-        restore(&env_of(&disk), &RestorePlan { from: to.into(), ..plan(7) }).unwrap();
+        restore(
+            &env_of(&disk),
+            &RestorePlan { from: to.into(), ..plan(7) },
+            &Default::default(),
+            &mut None,
+        )
+        .unwrap();
         disk.crash(CrashKind::PowerLoss);
         disk.restart();
         check_restored(&disk, 7, &format!("seed {seed}"));
@@ -165,7 +171,8 @@ fn a_checkpoint_that_cannot_be_synced_is_not_to_be_restored_again() {
     let disk = copied();
     let on = FailOn::Matching { op: Some(OpKind::Sync), path: ".sst".into(), nth: 0 };
     disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
-    let error = restore(&env_of(&disk), &plan(7)).unwrap_err().to_string();
+    let error =
+        restore(&env_of(&disk), &plan(7), &Default::default(), &mut None).unwrap_err().to_string();
     assert!(error.contains(".sst") && error.contains("copy it here again"), "{error}");
 }
 
@@ -182,7 +189,7 @@ fn a_crash_at_any_step_of_a_restore_leaves_what_no_start_takes_and_the_next_run_
             let context = format!("step {step}, {kind:?} {seed}");
             let disk = base.fork(seed);
             disk.crash_at(disk.op_count() + step);
-            finished = restore(&env_of(&disk), &plan(7)).is_ok();
+            finished = restore(&env_of(&disk), &plan(7), &Default::default(), &mut None).is_ok();
             disk.crash(kind);
             disk.restart();
             let identity = disk.read_file("new/IDENTITY").unwrap_or_default();
@@ -197,7 +204,8 @@ fn a_crash_at_any_step_of_a_restore_leaves_what_no_start_takes_and_the_next_run_
                     assert_eq!(error.to_string(), wanted.to_string(), "{context}");
                     refused += 1;
                 }
-                restore(&env_of(&disk), &plan(8)).unwrap_or_else(|e| panic!("{context}: {e}"));
+                restore(&env_of(&disk), &plan(8), &Default::default(), &mut None)
+                    .unwrap_or_else(|e| panic!("{context}: {e}"));
                 if (step + seed) % 16 == 0 {
                     check_restored(&disk, 8, &context);
                 }
@@ -222,14 +230,14 @@ fn a_failure_at_any_step_of_a_restore_is_told_and_the_next_run_finishes() {
             let disk = base.fork(step);
             let on = FailOn::Change(disk.op_count() + step);
             disk.fail(FailPoint { on, error, forever: step % 2 == 0 });
-            let first = restore(&env_of(&disk), &plan(7));
+            let first = restore(&env_of(&disk), &plan(7), &Default::default(), &mut None);
             disk.clear_faults();
             let context = format!("{error:?} at step {step}");
             match &first {
                 Ok(_) => check_restored(&disk, 7, &context),
                 Err(e) => {
                     assert!(!matches!(e, RestoreError::Damaged { .. }), "{context}: {e}");
-                    match restore(&env_of(&disk), &plan(8)) {
+                    match restore(&env_of(&disk), &plan(8), &Default::default(), &mut None) {
                         Ok(_) if step % 16 == 0 => check_restored(&disk, 8, &context),
                         Ok(_) => {}
                         // The very last sync failed: all of it is there.
@@ -253,7 +261,9 @@ fn a_damaged_checkpoint_is_refused_by_file_and_offset_and_nothing_is_made() {
         let disk = base.fork(1);
         let path = Path::new("/").join(COPY).join(&name);
         disk.flip(&path, bytes as u64 / 2, 1);
-        let error = restore(&env_of(&disk), &plan(7)).unwrap_err().to_string();
+        let error = restore(&env_of(&disk), &plan(7), &Default::default(), &mut None)
+            .unwrap_err()
+            .to_string();
         let file = Path::new(&name).file_name().unwrap().to_str().unwrap();
         assert!(error.contains(file) && error.contains("offset"), "{name}: {error}");
         assert!(!disk.exists(Path::new(NEW_DIR)).unwrap(), "{name}");
@@ -282,7 +292,7 @@ fn a_checkpoint_that_was_written_to_is_not_restored_without_that() {
             db.put(b"mine", b"1").unwrap();
         }
         db.close().unwrap();
-        match restore(&env_of(&disk), &plan(7)) {
+        match restore(&env_of(&disk), &plan(7), &Default::default(), &mut None) {
             Ok(_) => assert!(!written, "it is left out"),
             Err(e) => assert!(written && matches!(e, RestoreError::Written { .. }), "{e}"),
         }
@@ -296,7 +306,7 @@ fn what_a_restore_refuses() {
     let refused = |change: &dyn Fn(&mut RestorePlan)| {
         let mut plan = plan(7);
         change(&mut plan);
-        restore(&env, &plan).unwrap_err().to_string()
+        restore(&env, &plan, &Default::default(), &mut None).unwrap_err().to_string()
     };
     assert!(refused(&|p| p.cluster_id = "beach".into()).contains("a name of its own"));
     assert!(refused(&|p| p.cluster_id = "two words".into()).contains("cluster-id"));
@@ -464,12 +474,13 @@ fn chosen_seed_survives_a_crash_at_any_step_of_its_installation() {
     config.segment_bytes = 64 << 10;
     blank.start(config).unwrap();
     blank.driver().settle();
-    let data_dir = internal::Seed::of(&base, NEW_DIR.as_ref()).dir();
-    restore(&env_of(&base), &RestorePlan { data_dir, ..plan(7) }).unwrap();
+    let data_dir = crate::Seed::of(&base, NEW_DIR.as_ref()).dir();
+    restore(&env_of(&base), &RestorePlan { data_dir, ..plan(7) }, &Default::default(), &mut None)
+        .unwrap();
     blank.node_mut().unwrap().choose_seed().unwrap();
     blank.crash(CrashKind::PowerLoss);
 
-    let install = |disk: &SimDisk| internal::Seed::of(disk, NEW_DIR.as_ref()).install_if_chosen();
+    let install = |disk: &SimDisk| crate::Seed::of(disk, NEW_DIR.as_ref()).install_if_chosen();
     let contents = |disk: &SimDisk| {
         let lists = ["new/engine", "new/raft"].map(|dir| disk.list(dir.as_ref()).unwrap());
         (disk.read_file("new/IDENTITY").unwrap(), lists)

@@ -2,16 +2,16 @@
 //! the whole node with crashes, restarts, and retries.
 
 use super::*;
-use crate::compat::state_machine::Adapted;
 use crate::machine_tests::{Kind, Place};
+use crate::replica::machine::*;
 use crate::replica::rows::sessions::{
     SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
 };
 use crate::replica::rows::sessions::{StoredOutcome, condense};
 use crate::replica::rows::{Judged, Outcome};
 use crate::test_requests::{error, get_request, put_batch, write_request};
-use crate::testing::internal::{Driver, Host};
 use crate::testing::map_machine::MapMachine;
+use crate::testing::{Driver, Host};
 use beachdb_base::LogIndex;
 use beachdb_base::Membership;
 use beachdb_base::Nanos;
@@ -56,7 +56,7 @@ fn outcome_at(index: u64) -> SessionOutcome {
 
 fn apply_unconditional(
     replicated: &mut Replicated,
-    machine: &mut impl StateMachine,
+    machine: &mut impl Machine,
     at: (LogIndex, Term),
     batch: BatchRef<'_>,
 ) -> Outcome {
@@ -65,7 +65,7 @@ fn apply_unconditional(
         let (_, row) = machine.get(&key, None).unwrap().wait().unwrap().unwrap();
         Judged::Duplicate(Some(StoredOutcome::decode(&key, write.sequence, &row).unwrap()))
     });
-    replicated.apply(Adapted::from_mut(machine), at, batch, &judged).unwrap()
+    replicated.apply(machine, at, batch, &judged).unwrap()
 }
 
 /// What sessions are, said as plainly as possible: it forgets nothing and searches everything.
@@ -317,7 +317,7 @@ struct Replica<S> {
     index: u64,
 }
 
-impl<S: StateMachine> Replica<S> {
+impl<S: Machine> Replica<S> {
     fn new(machine: S, max_sessions: usize) -> Self {
         Self { machine, replicated: Replicated::from_rows(max_sessions, &[]).unwrap(), index: 0 }
     }

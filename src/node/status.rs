@@ -1,6 +1,9 @@
 //! The documents of STATUS, STATS, MEMBERS, and USERS. Their JSON is a stable interface: fields are
 //! added, never renamed or removed, and `schema` counts incompatible changes.
 
+use crate::cluster::comparison::ReplicasStatus;
+use crate::cluster::health::HealthStatus;
+use crate::cluster::rivals::RivalStatus;
 use crate::replica::apply::ReplayStatus;
 use crate::replica::raft::outbox::PeerCounters;
 use crate::replica::snapshots::receive::SnapshotReceiveCounters;
@@ -81,7 +84,7 @@ pub struct Status {
     /// the start of the node.
     pub history_ms: Option<u64>,
     /// The last time that this node has cut the history early; `null` once that no longer matters.
-    pub history_cut: Option<crate::internal::CutStatus>,
+    pub history_cut: Option<crate::CutStatus>,
     /// Why this node cannot store puts; `null` if it can. The alarms of clients are only in
     /// `alarms`.
     pub read_only: Option<String>,
@@ -128,6 +131,19 @@ pub struct Status {
     pub read_fault: Option<String>,
     /// Where the time goes.
     pub stages: Stages,
+    /// Its relation to its cluster.
+    pub state: &'static str,
+    /// Whether it serves its clients well.
+    pub health: HealthStatus,
+    /// The other clusters that clients may take for this one.
+    pub rivals: Vec<RivalStatus>,
+    /// The comparison of its data with that of the other members.
+    pub replicas: ReplicasStatus,
+    /// The estimated bytes of its data, by kind.
+    pub space: beachdb_base::usage::Space,
+    /// It was started with etcd's flags.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub etcd_flags: bool,
 }
 
 /// The body of MEMBERS: who belongs to the cluster, as far as this node knows.

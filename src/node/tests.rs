@@ -1,5 +1,6 @@
-//! The node over a log and a state machine in memory: what does not need a disk.
+//! The node over a state machine in memory: what does not need an engine.
 
+use crate::replica::machine::Writer;
 use crate::replica::step::Step;
 use crate::test_requests::{
     delete_batch, error, get_request, put_batch, txn_request, value_of, write_request,
@@ -24,7 +25,8 @@ mod txns;
 mod watches;
 
 use super::*;
-use crate::testing::driver::SimDriver;
+use crate::replica::Parts;
+use crate::testing::Driver;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{NodeId, Term};
 use beachdb_env::Lane;
@@ -32,9 +34,19 @@ use beachdb_env::sim::{self, SimHandles};
 use beachdb_proto::{
     Effect as Outcome, ErrorReply, KeyList, Opcode, ScanRange, ScanReply, ScanRequest,
 };
-use beachdb_raft::{Entry, IoId, MemLog, Persist};
+use beachdb_raft::{Entry, IoId, Persist};
+use beachdb_raft_log::RaftLog;
+use std::any::Any;
 
-type Driver = SimDriver<MemLog, MapMachine>;
+impl Driver {
+    fn map(&self) -> &MapMachine {
+        (self.node.machine() as &dyn Any).downcast_ref().unwrap()
+    }
+
+    fn map_mut(&mut self) -> &mut MapMachine {
+        (self.node.machine_mut() as &mut dyn Any).downcast_mut().unwrap()
+    }
+}
 
 /// A node in memory and a client that numbers its requests.
 struct World {
@@ -65,7 +77,7 @@ impl World {
         let mut config = NodeConfig::new("data", "beach", NodeId(1), 7);
         change(&mut config);
         env.disk.create_dir_all(&config.dir).unwrap();
-        let mut log = MemLog::new(env.jobs.clone());
+        let (mut log, _) = RaftLog::open(&env, &config.dir.join("raft"), 1 << 20).unwrap();
         let entries = (1..).zip(batches).map(|(index, batch)| Entry {
             index: LogIndex(index),
             term: Term(1),
@@ -94,12 +106,12 @@ impl World {
             memberships,
             users_changed: LogIndex::ZERO,
             cluster: ClusterUid::NONE,
-            machine,
+            machine: Box::new(machine),
             replicated,
             lock: None,
             recovery,
         };
-        let driver = SimDriver::new(Node::from_parts(config, env, parts), &sim);
+        let driver = Driver::new(Node::from_parts(config, env, parts), &sim);
         Self { sim, driver, next_id: 1 }
     }
 
@@ -318,11 +330,11 @@ fn a_full_queue_answers_busy_with_a_hint_and_takes_requests_again() {
 #[test]
 fn writes_are_busy_while_flushes_lag_and_reads_go_on() {
     let mut world = World::ready();
-    world.driver.node.machine_mut().set_room(false);
+    world.driver.map_mut().set_room(false);
     let put = world.put("a", "1");
     assert_eq!(error(world.reply(put)).code, ErrorCode::Busy);
     assert_eq!(world.value("a"), None);
-    world.driver.node.machine_mut().set_room(true);
+    world.driver.map_mut().set_room(true);
     world.store("a", "1");
 }
 
@@ -476,7 +488,7 @@ fn a_paged_scan_sees_one_snapshot_while_writes_go_on() {
         assert_eq!((keys.len(), pages), (10, 4));
         assert!(keys.iter().all(|e| e.value == "before"));
         let held = world.driver.node.stats(Nanos(0)).reads.wire_snapshots;
-        assert_eq!((held, world.driver.node.machine().holds()), (1, 1));
+        assert_eq!((held, world.driver.map().holds()), (1, 1));
     }
 }
 
@@ -509,7 +521,7 @@ fn a_wire_snapshot_is_released_after_its_ttl_and_its_next_page_is_too_old() {
     world.driver.pass(beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS - 1);
     assert_eq!(world.scan(next).entries[0].value, "1", "and this use renews it");
     world.driver.pass(beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS);
-    assert_eq!(world.driver.node.machine().holds(), 0);
+    assert_eq!(world.driver.map().holds(), 0);
     let origin = world.send(Request::Scan(next), 10_000);
     let reply = error(Some(world.answer(origin)));
     assert_eq!((reply.code, reply.effect), (ErrorCode::SnapshotTooOld, Outcome::None));
@@ -527,7 +539,7 @@ fn a_wire_snapshot_that_is_always_in_use_is_released_after_its_life_and_its_next
     }
     assert_eq!(world.scan(next).entries[0].value, "1", "it has some milliseconds left");
     world.driver.pass(ttl - 1);
-    assert_eq!(world.driver.node.machine().holds(), 0);
+    assert_eq!(world.driver.map().holds(), 0);
     let origin = world.send(Request::Scan(next), 10_000);
     let reply = error(Some(world.answer(origin)));
     assert_eq!((reply.code, reply.effect), (ErrorCode::SnapshotTooOld, Outcome::None));
@@ -539,11 +551,11 @@ fn a_scan_without_a_next_page_holds_nothing() {
     let put = world.put("a", "1");
     world.answer(put);
     assert_eq!(world.scan(ScanRequest::new(ALL)).resume, None);
-    assert_eq!(world.driver.node.machine().holds(), 0);
+    assert_eq!(world.driver.map().holds(), 0);
     let expired = world.send(Request::Scan(ScanRequest::new(ALL)), 1);
     world.sim.clock.advance(Nanos::from_millis(2).0);
     assert!(matches!(world.answer(expired), Response::Error(_)));
-    assert_eq!(world.driver.node.machine().holds(), 0);
+    assert_eq!(world.driver.map().holds(), 0);
 }
 
 /// A scan skips reserved keys for every range, limit, and page.

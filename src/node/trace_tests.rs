@@ -4,7 +4,7 @@
 
 use super::*;
 use crate::test_requests::{put_batch, write_as};
-use crate::testing::driver::SimDriver;
+use crate::testing::Driver;
 use beachdb_base::NodeId;
 use beachdb_base::SequenceNumber;
 use beachdb_base::recorder::TraceEvent;
@@ -14,7 +14,6 @@ use beachdb_env::Lane;
 use beachdb_env::sim::{self, SimHandles};
 use beachdb_proto::Request;
 use beachdb_proto::{Opcode, ScanRange, ScanRequest};
-use beachdb_raft_log::RaftLog;
 
 const MEMTABLE_BYTES: usize = 64 << 10;
 const QUEUE: u64 = 64;
@@ -22,7 +21,7 @@ const FLUSH_NS: u64 = 5_000_000;
 
 struct World {
     sim: SimHandles,
-    driver: SimDriver<RaftLog, EngineMachine>,
+    driver: Driver,
     next: u64,
 }
 
@@ -36,7 +35,7 @@ impl World {
             max_queued_requests: QUEUE as usize,
             ..NodeConfig::new("data", "beach", NodeId(1), 7)
         };
-        let mut driver = SimDriver::new(Node::open(config, env).unwrap(), &sim);
+        let mut driver = Driver::new(Node::open(config, env).unwrap(), &sim);
         driver.settle();
         Self { sim, driver, next: 0 }
     }
@@ -93,7 +92,7 @@ fn every_stage_and_every_event_is_recorded() {
     let (table, bytes, ns) = world.events().iter().find_map(flush).expect("a flush");
     let file = world.sim.disk.read_file(format!("data/engine/{}", table_file_name(table))).unwrap();
     assert_eq!((file.len() as u64, ns), (bytes, FLUSH_NS));
-    let stats = world.driver.node.machine().engine().stats();
+    let stats = world.driver.node.engine().stats();
     assert_eq!(frozen(&world).len() as u64, stats.flushes + stats.frozen_memtables);
 
     // A read of the table is a job.
@@ -150,12 +149,12 @@ fn a_compaction_is_recorded_with_its_level_and_size() {
     let mut key = 0;
     while compaction(&world).is_none() {
         key += 1;
-        assert!(key < 5_000, "no compaction: {:?}", world.driver.node.machine().engine().stats());
+        assert!(key < 5_000, "no compaction: {:?}", world.driver.node.engine().stats());
         world.put_key(key % 40, 10_000);
         world.driver.settle();
     }
     let (level, bytes) = compaction(&world).unwrap();
-    let stats = world.driver.node.machine().engine().stats();
+    let stats = world.driver.node.engine().stats();
     let mut compactions = stats.history.iter().filter(|work| work.reason.is_some());
     let is_told = compactions.any(|work| (work.output.into(), work.read_bytes) == (level, bytes));
     assert!(is_told && level > 0 && bytes > 0, "{level} {bytes}: {:?}", stats.history);

@@ -7,9 +7,9 @@ use beachdb_base::{
     Term,
 };
 use beachdb_env::Completion;
-use beachdb_proto::internal::FEATURE_PULSES;
+use beachdb_proto::FEATURE_PULSES;
 use beachdb_proto::peer::LEASE_SHIFT;
-use beachdb_proto::{ErrorCode, Opcode, Request, Response};
+use beachdb_proto::{ErrorCode, Opcode, Pulse, Reply, Survey};
 use beachdb_raft::{Message, Trace};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -31,23 +31,9 @@ impl Origin {
     }
 }
 
-/// What happens to a node. One turn of the loop is any number of events and then
+/// What happens to a node, apart from the [commands](crate::Node::submit) of clients. One turn of the loop is any number of events and then
 /// [`Event::EndOfTurn`].
-pub enum Event<'a> {
-    /// A request arrived. It is answered by exactly one [`Action::Reply`], in this step or a later
-    /// one, unless its connection closes first.
-    Request {
-        /// The client that receives the reply.
-        origin: Origin,
-        /// The request. The node copies the parts that it keeps.
-        request: Request<'a>,
-        /// When the client gives up.
-        deadline: Nanos,
-        /// When its last byte arrived.
-        received_at: Nanos,
-        /// Its frame's length.
-        bytes: usize,
-    },
+pub enum Event {
     /// The client of a connection has proved to have a certificate with these names. Comes before
     /// its requests.
     Certificate {
@@ -95,7 +81,7 @@ pub enum Event<'a> {
         members: Membership,
     },
     /// A command of an operator. It is answered like a request, by one [`Action::Reply`] with the
-    /// opcode [`Opcode::Admin`]. The reply is [`Response::Written`] when the command is done, or an
+    /// opcode [`Opcode::Admin`]. The reply is *Written* when the command is done, or an
     /// error that reports its effect.
     Admin {
         /// The client that receives the reply.
@@ -262,7 +248,7 @@ pub enum Action {
         /// The request's opcode.
         opcode: Opcode,
         /// The reply.
-        response: Response,
+        reply: Reply,
         /// Where its time went up to now.
         path: Breakdown,
     },
@@ -366,6 +352,49 @@ pub enum EntryOutcome {
         /// The session that had to make room for it.
         evicted: Option<u64>,
     },
+}
+
+/// The purpose of a single handshake with a node that is no member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ProbeKind {
+    /// The cluster wants to add the node.
+    Invitation(crate::handshake::Call),
+    /// The node asks this question, and needs the [reply](crate::Node::surveyed).
+    Survey(Survey),
+}
+
+/// A pulse that the driver sends on its link to a member.
+#[derive(Clone, Copy, Debug)]
+pub struct OutgoingPulse {
+    /// The member.
+    pub to: ReplicaId,
+    /// The pulse.
+    pub pulse: Pulse,
+    /// That link may be broken, so the driver also uses the one that the member has dialed.
+    pub needs_return_path: bool,
+}
+
+/// What the kernel has measured on the link to a member. It does not depend on any event loop.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TcpQuality {
+    /// The smoothed round trip.
+    pub round_trip_us: u64,
+    /// The share of the recent segments that had to be sent again.
+    pub loss_percent: u64,
+    /// The loss rate outside bursts, because a burst causes its own losses.
+    pub baseline_loss_percent: u64,
+    /// Like `loss_percent`, but it also counts losses that are too few to prove a bad link.
+    pub suspected_loss_percent: u64,
+}
+
+/// A summary that changes whenever the members, their addresses, or the node's state change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MembersStamp {
+    /// The entry of the newest membership. A new leader may replace it with another one.
+    pub(crate) membership: (LogIndex, Option<Term>),
+    /// The last entry or snapshot that may have changed the roster.
+    pub(crate) roster: LogIndex,
+    pub(crate) state: crate::NodeState,
 }
 
 /// The `what` of a fatal error after replicas have contradicted each other.

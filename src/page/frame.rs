@@ -2,8 +2,8 @@
 
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_engine::Work;
-use beachdb_node::{Node, StateMachine};
-use beachdb_raft::{LogStore, LogView};
+use beachdb_node::Node;
+use beachdb_raft::LogView;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -82,7 +82,7 @@ pub fn absent(number: u64, state: &str) -> Value {
 
 /// A running node, without its links and requests.
 #[must_use]
-pub fn node(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Value {
+pub fn node(node: &Node, now: Nanos) -> Value {
     let figures = node.figures(now);
     let member = node.raft().membership().member(node.replica().node);
     let engine = figures.engine.map(|engine| {

@@ -18,7 +18,7 @@
 //! Invariant: a frame contains no keys, values, user names, or addresses of clients, because the
 //! page has no login. Only the lessons draw keys, which they have written themselves.
 
-mod compat;
+mod error_texts;
 pub mod files;
 pub mod frame;
 pub mod lessons;

@@ -7,9 +7,8 @@ use crate::traffic::{INTERVALS, Traffic};
 use beachdb_base::Nanos;
 use beachdb_doctor::rules::diagnose;
 use beachdb_doctor::survey::{self, Answer, Survey};
-use beachdb_node::{Node, StateMachine};
+use beachdb_node::Node;
 use beachdb_proto::documents::{Document, Member, Members, Stats, Status};
-use beachdb_raft::LogStore;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -39,11 +38,7 @@ struct Report<Status, Stats, Members> {
 type ReadReport = Report<Document<Status>, Document<Stats>, Document<Members>>;
 
 /// The state of a node as JSON: the documents for the doctor, and its part of a frame.
-pub fn report(
-    node: &Node<impl LogStore, impl StateMachine>,
-    now: Nanos,
-    records: Records<'_>,
-) -> Vec<u8> {
+pub fn report(node: &Node, now: Nanos, records: Records<'_>) -> Vec<u8> {
     let mut status = node.status(now);
     // The other settings would appear in findings, and the HTTP port shows no settings.
     status.settings = json!({"join": status.settings["join"]});
@@ -73,7 +68,7 @@ pub fn report(
         json!({"id": region.id.0, "leader": region.leader, "voters": region.addresses, "is_own": is_own})
     });
     let report = Report {
-        status: node.with_state(status),
+        status,
         stats,
         members: node.members(),
         node: part,
@@ -204,5 +199,5 @@ fn link_error(own: Option<&Answer>, member: &Member) -> String {
         Some("up") => "no answer to the request for its report",
         _ => link["last_error"].as_str().unwrap_or("no connection"),
     };
-    crate::compat::as_client_error(&member.peer_address, error)
+    crate::error_texts::as_client_error(&member.peer_address, error)
 }

@@ -22,6 +22,14 @@
 //! | [`explain`] | frames in words and as JSON, for people and tests |
 //! | [`text`] | tokens quoted with `\xNN` escapes |
 //!
+//! The node takes the calls of all protocols in one form:
+//!
+//! ```text
+//!  frame or text line ─▶ Request ─┐                           ┌─▶ Response ─▶ frame or text
+//!                                 ├─▶ Command ─▶ node ─▶ Reply ┤
+//!  a call of etcd's API ──────────┘                           └─▶ etcd's response or status
+//! ```
+//!
 //! Normative: `proto-spec/client.md`, `proto-spec/peer.md`, and `proto-spec/errors.md`; worked
 //! frames: `proto-spec/vectors/`.
 //!
@@ -65,20 +73,24 @@ macro_rules! opcodes {
 
 pub mod auth;
 pub mod body;
-mod compat;
+#[allow(missing_docs, reason = "most fields are those of the requests")]
+mod command;
+#[allow(missing_docs, reason = "most fields are those of the documents")]
+mod description;
 pub mod documents;
 pub mod error;
 pub mod explain;
 pub mod frame;
+mod identity;
 pub mod inline;
-#[doc(hidden)]
-pub mod internal;
 mod layout;
 pub mod lease;
 pub mod monitor;
 pub mod multi_get;
 pub mod peer;
 pub mod regions;
+#[allow(missing_docs, reason = "most fields are those of the responses")]
+mod reply;
 pub mod request;
 pub mod response;
 pub mod text;
@@ -87,12 +99,25 @@ mod watch;
 
 pub use auth::AuthRequest;
 pub use body::BodyError;
+pub use command::{Command, History, Operation, TxnCommand, WatchCommand};
+pub use description::{
+    Description, ListedUser, MemberList, RosterLine, Subject, Summary, UserList,
+};
 pub use error::{ConditionFailed, Effect, ErrorCode, ErrorReply};
 pub use frame::{Decoded, FrameError, FrameHeader};
+pub use identity::{ClusterIdentity, DescentMark};
+pub use inline::hint::ScanHint;
 pub use lease::{LeaseIds, LeaseInfo, LeaseReply, LeaseRequest};
 pub use monitor::MonitorRequest;
 pub use multi_get::{KeyList, MultiGetReply, MultiGetRequest};
+pub use peer::notice::{FEATURE_NOTICES, Notice};
+pub use peer::pulse::{
+    Digest, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_PULSES, FEATURE_ROOM, FEATURE_STRAIN,
+    FEATURE_TIMEOUTS, Mark, Pulse, Room, Strain,
+};
+pub use peer::survey::{Asker, Founding, Survey, SurveyReply};
 pub use regions::{RegionRequest, RegionsReply};
+pub use reply::{Cause, KNOWN_LEADER, Refusal, Reply, found_bytes, named_leader};
 pub use request::{
     AdminRequest, ClientFilter, HelloRequest, Request, RequestError, ScanRange, ScanRequest,
 };

@@ -44,7 +44,6 @@ impl Cadence {
 impl Raft {
     /// Records whether a follower is idle. A held announcement for a follower that is no longer
     /// idle leaves in the next step.
-    #[doc(hidden)]
     pub fn set_idle(&mut self, follower: ReplicaId, is_idle: bool) {
         if let Some(progress) = self.lead.followers.get_mut(&follower) {
             progress.is_idle = is_idle;

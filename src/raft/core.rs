@@ -43,7 +43,6 @@ impl Parameters {
 
     /// A sender collects work for this long while its last message has no reply. On a fast network
     /// the reply arrives first, so batches stay large. On a slow one, several are in flight.
-    #[doc(hidden)]
     #[must_use]
     pub const fn pipeline_pause_ns(&self) -> u64 {
         self.heartbeat_ns / 25

@@ -59,14 +59,12 @@ pub trait LogStore: LogView {
 
     /// The index after which the entries up to `through` take about `bytes` on the disk; 0 if all
     /// of them take less.
-    #[doc(hidden)]
     fn index_before_bytes(&self, _through: LogIndex, _bytes: u64) -> LogIndex {
         LogIndex::ZERO
     }
 
     /// Continues the log in a new file, and never reuses the present ones. Returns the index whose
     /// [release](LogStore::release_to) deletes them.
-    #[doc(hidden)]
     fn retire_segments(&mut self) -> LogIndex {
         self.last().0
     }
@@ -96,18 +94,12 @@ pub trait LogStore: LogView {
     /// The members of the cluster before any entry changed them. The log of a node that joins does
     /// not know them, and no entry has them. Ignored when an entry set `membership`. Becomes
     /// durable as after a [reset](LogStore::reset).
-    ///
-    /// The default stores nothing. It exists only for stores that were written for 0.1.0.
-    fn set_first_members(&mut self, _membership: (LogIndex, Membership)) {}
+    fn set_first_members(&mut self, membership: (LogIndex, Membership));
 
     /// How far the log is committed for certain: as far as it was [applied](LogStore::applied_to),
     /// and after a restart as far as the disk recorded that. `None`: the log has entries, and no
     /// record says how many of them are committed.
-    ///
-    /// The default exists only for stores that were written for 0.1.0. Others must override it.
-    fn committed(&self) -> Option<LogIndex> {
-        None
-    }
+    fn committed(&self) -> Option<LogIndex>;
 
     /// Records the cluster that this log belongs to. The record survives resets. It becomes durable
     /// with the next submission, and precedes it in the log.

@@ -186,7 +186,6 @@ impl Raft {
 
     /// Asks a leader to store a member's new peer address in its next step. The request is dropped
     /// if the membership cannot change then.
-    #[doc(hidden)]
     pub fn request_address(&mut self, replica: ReplicaId, address: String) {
         self.lead.new_address = Some((replica, address));
     }
@@ -206,7 +205,6 @@ impl Raft {
 
     /// Asks a leader to repeat its membership with these numbers, directly before the entries of
     /// its next step. That step must be a proposal.
-    #[doc(hidden)]
     pub fn request_history(&mut self, history: NewHistory) -> Result<(), ProposeError> {
         self.may_change()?;
         self.lead.new_history = Some(history);

@@ -158,7 +158,6 @@ impl Raft {
     }
 
     /// Chooses the no-op with which a leader begins an empty log.
-    #[doc(hidden)]
     pub const fn begin_log_with(&mut self, entry: fn() -> WriteBatch) {
         self.first_entry = entry;
     }
@@ -256,7 +255,6 @@ impl Raft {
     }
 
     /// How often this replica has led, and has missed a whole heartbeat interval.
-    #[doc(hidden)]
     #[must_use]
     pub const fn late_heartbeats(&self) -> u64 {
         self.timers.late_heartbeats

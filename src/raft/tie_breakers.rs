@@ -14,7 +14,6 @@ const LONGER: u64 = 2;
 
 impl Raft {
     /// Reports the election timeout of another member. With `None`, it counts as this replica's.
-    #[doc(hidden)]
     pub fn set_timeout_of(&mut self, peer: ReplicaId, timeout_ns: Option<u64>) {
         if self.peer_timeouts.get(&peer).copied() == timeout_ns {
             return;
@@ -29,7 +28,6 @@ impl Raft {
 
     /// Whether a replica has a much longer election timeout than half of the voters, or more. One
     /// short timeout, as during a rolling change of the setting, thus attracts no leadership.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_tie_breaker(&self, replica: ReplicaId) -> bool {
         let voters = self.memberships.voters();

@@ -58,7 +58,11 @@ fn commit_is_recorded_by_a_clean_close() {
     host.pump(&mut log).unwrap();
     let host = host.crashed(CrashKind::PowerLoss);
     let (log, recovery) = host.open().unwrap();
-    assert!(recovery.report.was_clean(), "{}", recovery.report);
+    assert!(
+        recovery.report.cut.is_none() && recovery.report.copied_records == 0,
+        "{}",
+        recovery.report
+    );
     assert_eq!(committed(&log), Some(5));
 }
 

@@ -65,8 +65,8 @@ use beachdb_raft::{
     DurableGroup, Entry, HardState, IoId, LogOutcome, LogStats, LogStore, LogView, Persist,
     ReadEntries, take_entries,
 };
-use beachdb_wal::internal::{open_from, retire_segments};
 use beachdb_wal::recovery::Visit;
+use beachdb_wal::retire_segments;
 use beachdb_wal::segment::SegmentReader;
 use beachdb_wal::{
     AppendId, GroupDone, GroupJob, LogKind, MARK_EVERY_BYTES, MaintenanceDone, MaintenanceJob,
@@ -186,7 +186,7 @@ impl RaftLog {
     ) -> Result<(Self, RaftLogRecovery), RaftLogError> {
         let options = Options { segment_bytes, ..Options::new(LogKind::RaftLog, dir) };
         let (replay, (writer, report)) = Replay::run(env, dir, None, |needed_from, visit| {
-            open_from(&env.disk, options.clone(), needed_from, visit)
+            beachdb_wal::open(&env.disk, Options { needed_from, ..options.clone() }, visit)
         })?;
         let (shape, memberships, recovery) = replay.finish(dir, &writer, report)?;
         let hard_state = recovery.hard_state;
@@ -273,7 +273,6 @@ impl RaftLog {
     }
 
     /// Lowers the memory for entries that are applied and durable.
-    #[doc(hidden)]
     pub fn limit_memory(&mut self, bytes: usize) {
         self.max_tail_bytes = bytes.min(RAFT_LOG_MEMORY_BYTES);
     }

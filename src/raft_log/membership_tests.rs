@@ -110,7 +110,7 @@ fn every_segment_begins_with_hard_state_baseline_and_membership() {
     let mut host = Host::new(1);
     let log = long_log(&mut host);
     assert!(log.stats().segments > 10);
-    let chain = Chain::read(&*host.env.disk, LogKind::RaftLog, DIR.as_ref()).unwrap();
+    let chain = Chain::read(&*host.env.disk, LogKind::RaftLog, DIR.as_ref(), 0).unwrap();
     for segment in &chain.segments[1..] {
         let mut reader = segment.reader(&*host.env.disk).unwrap();
         let mut slots = Vec::new();

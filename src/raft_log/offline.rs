@@ -10,8 +10,8 @@ use super::{
 use beachdb_base::{LogIndex, Term};
 use beachdb_env::{Disk, Env};
 use beachdb_raft::{Entry, LogView};
-use beachdb_wal::internal::{newest_state, open_remains, read_from, read_remains};
 use beachdb_wal::{self as wal, LogKind, Options, RecordKind};
+use beachdb_wal::{newest_state, open_remains, read_remains};
 use std::path::Path;
 
 /// A log on the disk, as [`RaftLog::open`] would find it. It has no entries in memory.
@@ -40,14 +40,13 @@ impl LogImage {
     pub fn read(env: &Env, dir: &Path) -> Result<Self, RaftLogError> {
         let options = Options::new(LogKind::RaftLog, dir);
         let (replay, contents) = Replay::run(env, dir, None, |needed_from, visit| {
-            read_from(&env.disk, &options, needed_from, visit)
+            beachdb_wal::read(&env.disk, &Options { needed_from, ..options.clone() }, visit)
         })?;
         Self::new(dir, replay, &contents)
     }
 
     /// Reads the log in `dir` as [`RaftLog::accept_cut`] would leave it, and returns whether it was
     /// cut short. Changes nothing. Blocks.
-    #[doc(hidden)]
     pub fn read_remains(
         env: &Env,
         dir: &Path,
@@ -56,14 +55,13 @@ impl LogImage {
         let options = Options::new(LogKind::RaftLog, dir);
         let (replay, (contents, was_cut)) =
             Replay::run(env, dir, Some(applied), |needed_from, visit| {
-                read_remains(&env.disk, &options, needed_from, visit)
+                read_remains(&env.disk, &Options { needed_from, ..options.clone() }, visit)
             })?;
         Ok((Self::new(dir, replay, &contents)?, was_cut))
     }
 
     /// The index after the baseline of the log in `dir`, or 0 if it has released nothing. It is
     /// also 0 if the directory mixes two logs, so that no segment counts as obsolete. Blocks.
-    #[doc(hidden)]
     pub fn needed_from(disk: &dyn Disk, dir: &Path) -> Result<u64, RaftLogError> {
         if has_two_logs(disk, dir)? {
             return Ok(0);
@@ -83,7 +81,6 @@ impl LogImage {
     }
 
     /// The log is committed at least up to here.
-    #[doc(hidden)]
     #[must_use]
     pub const fn committed(&self) -> LogIndex {
         self.committed
@@ -91,14 +88,12 @@ impl LogImage {
 
     /// Reads the entries after `index` from the log in `dir`, even if it was cut short. Changes
     /// nothing. Blocks.
-    #[doc(hidden)]
     pub fn read_after(env: &Env, dir: &Path, index: LogIndex) -> Result<Vec<Entry>, RaftLogError> {
         let mut entries = Vec::new();
         let needed_from = Self::needed_from(&*env.disk, dir)?;
         read_remains(
             &env.disk,
-            &Options::new(LogKind::RaftLog, dir),
-            needed_from,
+            &Options { needed_from, ..Options::new(LogKind::RaftLog, dir) },
             &mut |record| {
                 match record.kind {
                     RecordKind::Data if record.index > index.0 => entries.push(Entry {
@@ -138,7 +133,6 @@ impl RaftLog {
     /// Makes the log in `dir` open again after it was cut short. Its lost votes and entries are
     /// given up, so the node must take a new identity first. `applied` is the last entry in the
     /// engine's durable sstables. Blocks. After an error or a crash, call it again.
-    #[doc(hidden)]
     pub fn accept_cut(
         env: &Env,
         dir: &Path,
@@ -147,7 +141,7 @@ impl RaftLog {
         let options = Options::new(LogKind::RaftLog, dir);
         let (replay, (mut writer, report)) =
             Replay::run(env, dir, Some(applied), |needed_from, visit| {
-                open_remains(&env.disk, options.clone(), needed_from, visit)
+                open_remains(&env.disk, Options { needed_from, ..options.clone() }, visit)
             })?;
 
         // The cut may have removed the record of the baseline.

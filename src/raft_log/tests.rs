@@ -315,7 +315,11 @@ fn a_clean_close_comes_back_and_leaves_nothing_to_copy() {
         Some(LogOutcome::Closed)
     ));
     let (mut log, recovery) = host.open().unwrap();
-    assert!(recovery.report.was_clean(), "{}", recovery.report);
+    assert!(
+        recovery.report.cut.is_none() && recovery.report.copied_records == 0,
+        "{}",
+        recovery.report
+    );
     log.close();
     assert!(
         host.pump(&mut log).unwrap().iter().any(|o| matches!(o, LogOutcome::Closed)),

@@ -8,49 +8,53 @@
 //! | `daemon` | The start and the end of the process, with one loop for each region |
 //! | `embedded` | [`Server`]: the same loops inside another program |
 //! | `event_loop` | The loop: turns, fairness, limits, timers, signals |
-//! | `clients` | A client [`connection`], the transports of etcd's API, logins, request records |
+//! | `clients` | A client `connection`, the transports of etcd's API, logins, request records |
 //! | `peers` | The links to the other nodes, and the messages on them |
-//! | `offline` | The commands [`health`], [`recover`], [`rejoin`], and [`restore`]; [`etcd_dir`] |
-//! | `settings` | The [`config`], [`etcd_flags`], and the reload after SIGHUP |
-//! | `observation` | The log, [`metrics`], the HTTP port, and the flight recorder |
-//! | `net` | The real network on mio, listeners, [`tls_config`], and HTTP/1.1 framing |
-//! | `internal` | The server on another system, for the simulator |
-//! | `compat` | Released items that the server no longer needs |
+//! | `offline` | The commands `health`, `recover`, `rejoin`, and `restore`; `etcd_dir` |
+//! | `settings` | The `config`, `etcd_flags`, and the reload after SIGHUP |
+//! | `observation` | The log, `metrics`, the HTTP port, and the flight recorder |
+//! | `net` | The real network on mio, listeners, `tls_config`, and HTTP/1.1 framing |
+//! | `stepping` | The server on another system, for the simulator |
 //!
 //! Architecture invariant: only this crate uses mio, and only this crate and the crate `client` use
 //! sockets. This crate decides nothing about data. It refuses a request only if the bytes are
 //! invalid, or if one of its own limits is reached.
 
 mod clients;
-mod compat;
 mod daemon;
 mod embedded;
 mod event_loop;
-#[doc(hidden)]
-pub mod internal;
 mod net;
 mod observation;
 mod offline;
 mod peers;
 mod settings;
+mod stepping;
+#[doc(hidden)]
+pub mod testing;
 
-pub use clients::connection;
-pub use compat::http::http_answer;
-pub use daemon::run;
 pub use embedded::{EmbeddedError, Server, ServerConfig};
-pub use net::tls_config;
-pub use observation::http::Pages;
-pub use observation::logging::Logging;
-pub use observation::metrics;
+
+// These serve `beachd`, the simulator, and the fuzzers. They may change in any release.
 #[doc(hidden)]
-pub use offline::pod::PodNode;
-pub use offline::{etcd_dir, health, recover, rejoin, restore};
-pub use settings::config::{Cli, Config, ConfigError};
-#[doc(hidden)]
-pub use settings::process::fit_allocator;
-pub use settings::process::{end_by_signals, keep_files_from_others, keep_modes_of};
-pub use settings::reload::Reloader;
-pub use settings::{config, etcd_flags};
+pub use {
+    clients::connection,
+    daemon::further_region::FurtherRegion,
+    daemon::run,
+    daemon::system::{SIGNAL_TOKEN, System},
+    event_loop::{End, Service},
+    net::tls_config,
+    observation::http::{Pages, page::answer as http_answer},
+    observation::logging::Logging,
+    observation::metrics,
+    offline::pod::PodNode,
+    offline::{etcd_dir, health, recover, rejoin, restore},
+    settings::config::{Cli, Config, ConfigError},
+    settings::process::{end_by_signals, fit_allocator, keep_files_from_others, keep_modes_of},
+    settings::reload::Reloader,
+    settings::{config, etcd_flags},
+    stepping::{Daemon, read_settings},
+};
 
 use beachdb_base::RegionId;
 use beachdb_node::{FatalError, HomeError, OpenError, RestoreError};

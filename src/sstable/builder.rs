@@ -174,7 +174,6 @@ impl TableBuilder {
 
     /// Like [`TableBuilder::dense`], but superseded versions get separate blocks (format
     /// version 4).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_sections(
         file: Arc<dyn File>,

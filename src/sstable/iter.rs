@@ -64,7 +64,6 @@ impl TableIter {
     }
 
     /// The same iterator, which may omit versions that are superseded at `seq`.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_reader_at(self, seq: SequenceNumber) -> Self {
         Self { past_from: self.past_from.max(seq.0.saturating_add(1)), ..self }
@@ -188,7 +187,6 @@ impl TableIter {
     }
 
     /// Whether the position is the first entry of a block of the present.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn begins_block(&self) -> bool {
@@ -198,7 +196,6 @@ impl TableIter {
     /// From there, passes over the blocks whose keys are all below `end`, without reading them.
     /// Returns the number of their keys whose newest version is a put. If it is 0, the position
     /// is unchanged.
-    #[doc(hidden)]
     pub fn skip_blocks(&mut self, end: Option<&[u8]>) -> Result<u64, TableError> {
         self.place = Place::Present;
         self.present.skip_blocks(end)

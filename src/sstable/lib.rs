@@ -37,7 +37,6 @@
 mod block;
 pub mod builder;
 pub mod cache;
-mod compat;
 mod dense;
 pub mod error;
 pub mod filter;

@@ -403,14 +403,12 @@ impl Table {
     }
 
     /// The number of data blocks before those that have only superseded versions.
-    #[doc(hidden)]
     #[must_use]
     pub const fn present_blocks(&self) -> usize {
         self.index.blocks(Section::Present).end
     }
 
     /// The data blocks of the present and of the past that may have keys in `start..end`.
-    #[doc(hidden)]
     #[must_use]
     pub fn blocks_of(&self, start: &[u8], end: Option<&[u8]>) -> [Range<usize>; 2] {
         [Section::Present, Section::Past].map(|section| {

@@ -1,6 +1,6 @@
 //! Creates certificates with P-256 keys. All times count from 1970.
 
-use crate::internal::NODE_NAME;
+use crate::NODE_NAME;
 use crate::names;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{

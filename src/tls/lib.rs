@@ -41,21 +41,13 @@ pub use explain::explain;
 pub use refusal::{CertificateFault, SessionError};
 pub use session::Session;
 
-/// Items for the other crates of BeachDB. They may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::issue::{Authority, Issued, self_signed};
-    pub use crate::policy::{AllowedNames, Policy, check_cipher_suite};
-
-    /// The default name in the certificates of nodes.
-    pub const NODE_NAME: &str = "beachdb-node";
-}
+pub use issue::{Authority, Issued, self_signed};
+pub use policy::{AllowedNames, Policy, check_cipher_suite};
 
 use beachdb_base::hash::key_hash;
 use beachdb_env::{Disk, IoError};
 use names::ClientVerifier;
 use pem::{bad, read_certificates, read_key, read_revocations};
-use policy::Policy;
 use refusal::RefusedName;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -67,6 +59,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use webpki::KeyUsage;
 
+/// The default name in the certificates of nodes.
+pub const NODE_NAME: &str = "beachdb-node";
 /// In [`Clients::name`]: the clients are nodes, and their certificates may have any name.
 pub const ANY_NAME: &str = "*";
 
@@ -140,18 +134,6 @@ pub struct ServerTls {
 impl ServerTls {
     /// Reads the files. With `clients`, a client must show a certificate.
     pub fn load(
-        disk: &dyn Disk,
-        identity: &Identity,
-        clients: Option<Clients<'_>>,
-    ) -> Result<Self, TlsError> {
-        let is_node = clients.is_some_and(|clients| clients.name.is_some());
-        let policy = Policy { refuses_1_2: is_node, ..Policy::default() };
-        Self::load_with(disk, identity, clients, &policy)
-    }
-
-    /// The same with further limits.
-    #[doc(hidden)]
-    pub fn load_with(
         disk: &dyn Disk,
         identity: &Identity,
         clients: Option<Clients<'_>>,

@@ -84,6 +84,7 @@ fn pair_of(handles: &SimHandles, client: &str, client_name: Option<&str>) -> (Se
         disk,
         &identity("beach"),
         Some(Clients { name: client_name, ..Clients::of(ca) }),
+        &Default::default(),
     )
     .unwrap();
     let client = ClientTls::load(disk, Some(ca), Some(&identity(client)), None).unwrap();
@@ -124,7 +125,8 @@ fn revoked_client_is_refused_and_others_are_accepted() {
         Clients { crl: Some(Path::new("/crl")), ..Clients::of(Path::new("/clients.pem")) };
     for file in [list.der().to_vec(), list.pem().unwrap().into_bytes()] {
         disk.write_file("/crl", &file);
-        let server = ServerTls::load(&disk, &identity("beach"), Some(clients)).unwrap();
+        let server =
+            ServerTls::load(&disk, &identity("beach"), Some(clients), &Default::default()).unwrap();
         for (serial, issuer, refusal) in
             [(1, &listed, ""), (2, &listed, "is revoked"), (1, &unlisted, "no revocation list")]
         {
@@ -147,7 +149,7 @@ fn revoked_client_is_refused_and_others_are_accepted() {
     }
     let load = |list: &rcgen::CertificateRevocationList| {
         disk.write_file("/crl", list.der());
-        ServerTls::load(&disk, &identity("beach"), Some(clients))
+        ServerTls::load(&disk, &identity("beach"), Some(clients), &Default::default())
     };
     let error = load(&forged).unwrap_err().to_string();
     assert!(error.starts_with("/crl: ") && error.contains("not its signature"), "{error}");
@@ -158,14 +160,14 @@ fn revoked_client_is_refused_and_others_are_accepted() {
     assert!(!right.has_lost_a_list(&foreign) && !right.has_lost_a_list(&right));
     disk.write_file("/crl", list.pem().unwrap().repeat(2).as_bytes());
     assert!(
-        ServerTls::load(&disk, &identity("beach"), Some(clients))
+        ServerTls::load(&disk, &identity("beach"), Some(clients), &Default::default())
             .unwrap_err()
             .to_string()
             .contains("two lists")
     );
     disk.write_file("/crl", listed.pem().as_bytes());
     assert!(
-        ServerTls::load(&disk, &identity("beach"), Some(clients))
+        ServerTls::load(&disk, &identity("beach"), Some(clients), &Default::default())
             .unwrap_err()
             .to_string()
             .starts_with("/crl: ")
@@ -176,7 +178,7 @@ fn revoked_client_is_refused_and_others_are_accepted() {
 #[test]
 fn who_is_dialed_by_his_address_shows_a_certificate_for_his_name() {
     let disk = files(&["beach"]).disk;
-    let server = ServerTls::load(&disk, &identity("beach"), None).unwrap();
+    let server = ServerTls::load(&disk, &identity("beach"), None, &Default::default()).unwrap();
     let client = ClientTls::load(&disk, Some(Path::new("/ca.pem")), None, None).unwrap();
     let client = client.calling("10.0.0.1:7400".to_owned(), "beach.example:7400");
     let mut client = client.connect("10.0.0.1:7400").unwrap();
@@ -358,7 +360,8 @@ fn a_client_of_the_right_authority_is_refused_without_the_right_alternative_name
 fn of_a_chain_the_certificate_counts_that_expires_first_whatever_it_is_for() {
     let disk = files(&["beach"]).disk;
     let own = identity("beach");
-    let not_after_s = || ServerTls::load(&disk, &own, None).unwrap().not_after_s();
+    let not_after_s =
+        || ServerTls::load(&disk, &own, None, &Default::default()).unwrap().not_after_s();
     // The year 4096, if rcgen is told nothing else.
     assert_eq!(not_after_s(), Some(67_090_118_400));
     let mut params = CertificateParams::default();
@@ -379,7 +382,10 @@ fn files_that_are_wrong_are_named_and_never_quoted() {
         .write_file("/secret.key", b"-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----BEGIN secret");
     let load = |cert: &str, key: &str| {
         let identity = Identity { cert: cert.into(), key: key.into() };
-        ServerTls::load(&handles.disk, &identity, None).map(|_| ()).unwrap_err().to_string()
+        ServerTls::load(&handles.disk, &identity, None, &Default::default())
+            .map(|_| ())
+            .unwrap_err()
+            .to_string()
     };
     for (cert, key, why) in [
         ("/nowhere.pem", "/beach.key", "/nowhere.pem"),
@@ -421,7 +427,7 @@ fn pem_files_are_read_however_they_were_saved() {
     for [cert, key] in [marked, [&cert, &key].map(|text| utf16(text))] {
         disk.write_file(&own.cert, &cert);
         disk.write_file(&own.key, &key);
-        ServerTls::load(&disk, &own, None).unwrap();
+        ServerTls::load(&disk, &own, None, &Default::default()).unwrap();
     }
 }
 
@@ -444,7 +450,12 @@ fn a_server_certificate_permits_what_it_is_used_for() {
         params.extended_key_usages = usages.to_vec();
         disk.write_file(&own.cert, params.self_signed(&key).unwrap().pem().as_bytes());
         for (name, why) in [(None, as_server), (Some("own.example"), as_node)] {
-            match ServerTls::load(&disk, &own, ca.map(|ca| Clients { name, ..Clients::of(ca) })) {
+            match ServerTls::load(
+                &disk,
+                &own,
+                ca.map(|ca| Clients { name, ..Clients::of(ca) }),
+                &Default::default(),
+            ) {
                 Ok(_) => assert_eq!(why, "", "{usages:?}"),
                 Err(e) => {
                     let told = e.to_string();

@@ -75,7 +75,7 @@ fn unsynced_log(seed: u64) -> SimDisk {
 #[test]
 fn continued_segment_is_read_up_to_where_the_next_one_begins() {
     let disk = unsynced_log(1);
-    let mut check = LogCheck::new(shared(&disk), LogKind::Wal, "/log".into()).unwrap();
+    let mut check = LogCheck::new(shared(&disk), LogKind::Wal, "/log".into(), 0).unwrap();
     let mut found = Vec::new();
     while !check.step(1 << 20).unwrap() {}
     assert_eq!(check.segments, 2);

@@ -37,11 +37,8 @@
 //! on its directory, it does not interpret payloads, and it does not check that indexes are
 //! contiguous.
 
-mod compat;
 mod error;
 mod format;
-#[doc(hidden)]
-pub mod internal;
 mod job;
 mod lost_end;
 mod maintenance;
@@ -70,10 +67,12 @@ pub use format::{
     VERSION, record_bytes,
 };
 pub use job::{GroupDone, GroupJob};
+pub use lost_end::was_left_open;
 pub use maintenance::{MaintenanceDone, MaintenanceJob};
-pub use recovery::{Contents, Cut, RecoveryReport, open, read};
+pub use obsolete::newest_state;
+pub use recovery::{Contents, Cut, RecoveryReport, open, open_remains, read, read_remains};
 pub use verify::LogCheck;
-pub use writer::{AppendId, DataMark, MARK_EVERY_BYTES, Writer};
+pub use writer::{AppendId, DataMark, MARK_EVERY_BYTES, Writer, retire_segments};
 
 use std::path::PathBuf;
 
@@ -93,6 +92,9 @@ pub struct Options {
     /// How many released segments are recycled instead of deleted. Only segments of one to two
     /// times the usual size qualify.
     pub max_spares: usize,
+    /// The owner could [release](Writer::release_below) the log below this index. Earlier segments
+    /// are skipped, and an open removes them, even if they have gaps or damage.
+    pub needed_from: u64,
 }
 
 impl Options {
@@ -105,6 +107,7 @@ impl Options {
             segment_bytes: beachdb_base::limits::DEFAULT_SEGMENT_BYTES,
             preallocate: true,
             max_spares: 2,
+            needed_from: 0,
         }
     }
 }

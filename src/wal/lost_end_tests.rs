@@ -1,6 +1,5 @@
 //! A Raft log that was cut short is refused, and no other log is.
 
-use super::internal::{open_remains, read_remains};
 use super::tests::{put_and_sync, shared};
 use super::*;
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk};
@@ -38,7 +37,7 @@ fn clean_ends(disk: &SimDisk) -> Vec<String> {
 }
 
 fn verify(disk: &SimDisk) -> Result<(), WalError> {
-    let mut check = LogCheck::new(shared(disk), LogKind::RaftLog, options().dir)?;
+    let mut check = LogCheck::new(shared(disk), LogKind::RaftLog, options().dir, 0)?;
     while !check.step(1024)? {}
     Ok(())
 }
@@ -102,7 +101,7 @@ fn cuts_are_refused_in_new_spare_and_recycled_segments() {
             writer.maintenance_done(job.run()).unwrap();
         }
     }
-    let chain = recovery::Chain::read(&disk, LogKind::RaftLog, &options().dir).unwrap();
+    let chain = recovery::Chain::read(&disk, LogKind::RaftLog, &options().dir, 0).unwrap();
     assert_ne!(chain.segments.last().unwrap().header.recycled_from, 0);
 }
 
@@ -220,13 +219,12 @@ fn remains_of_a_cut_log_open_but_other_damage_does_not() {
     writer.close_blocking().unwrap();
 
     let short = cut(&disk, 1, last + 40);
-    let (contents, was_cut) =
-        read_remains(&shared(&short), &options(), 0, &mut |_| Ok(())).unwrap();
+    let (contents, was_cut) = read_remains(&shared(&short), &options(), &mut |_| Ok(())).unwrap();
     assert_eq!((contents.next_index, was_cut), (5, true));
-    open_remains(&shared(&short), options(), 0, &mut |_| Ok(())).unwrap();
+    open_remains(&shared(&short), options(), &mut |_| Ok(())).unwrap();
     assert_complete(&short, 4, "the loss was accepted");
 
     disk.flip(segment(1), 130, 1);
-    let error = open_remains(&shared(&disk), options(), 0, &mut |_| Ok(())).unwrap_err();
+    let error = open_remains(&shared(&disk), options(), &mut |_| Ok(())).unwrap_err();
     assert!(error.to_string().contains("synced data has changed"), "{error}");
 }

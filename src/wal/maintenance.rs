@@ -22,7 +22,7 @@
 //!
 //! A released segment is recycled only while there are fewer than
 //! [`Options::max_spares`](crate::Options::max_spares) spares. A recycled file keeps its old data
-//! until that is overwritten, so the owner can [retire](crate::internal::retire_segments) segments.
+//! until that is overwritten, so the owner can [retire](crate::retire_segments) segments.
 //!
 //! Invariants:
 //! - Segments are released oldest first, with the directory synced after each, so that a crash

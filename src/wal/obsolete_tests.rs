@@ -1,6 +1,5 @@
 //! Logs that were copied in two passes.
 
-use super::internal::{open_from, read_from};
 use super::tests::{new_log, open_log, put_and_sync, segment, shared, small_options};
 use super::*;
 use beachdb_env::Disk;
@@ -32,12 +31,12 @@ fn copied(first_pass: u64, needed_from: u64) -> SimDisk {
 fn assert_opens(disk: &SimDisk, needed_from: u64) {
     let options = small_options();
     let mut check =
-        LogCheck::starting_at(shared(disk), options.kind, options.dir.clone(), needed_from)
-            .unwrap();
+        LogCheck::new(shared(disk), options.kind, options.dir.clone(), needed_from).unwrap();
     while !check.step(u64::MAX).unwrap() {}
-    let contents = read_from(&shared(disk), &options, needed_from, &mut |_| Ok(())).unwrap();
+    let options = Options { needed_from, ..options };
+    let contents = read(&shared(disk), &options, &mut |_| Ok(())).unwrap();
     assert_eq!(contents.next_index, LAST + 1);
-    open_from(&shared(disk), options, needed_from, &mut |_| Ok(())).unwrap();
+    open(&shared(disk), options, &mut |_| Ok(())).unwrap();
 
     // The obsolete files are gone, so a reader that needs everything accepts the log too.
     let (.., indexes) = open_log(disk).unwrap();
@@ -46,7 +45,7 @@ fn assert_opens(disk: &SimDisk, needed_from: u64) {
 
 fn assert_gap(disk: &SimDisk, needed_from: u64) {
     let before = files(disk);
-    let opened = open_from(&shared(disk), small_options(), needed_from, &mut |_| Ok(()));
+    let opened = open(&shared(disk), Options { needed_from, ..small_options() }, &mut |_| Ok(()));
     assert!(matches!(opened, Err(WalError::MissingSegment { .. })));
     assert_eq!(files(disk), before);
 }
@@ -78,7 +77,7 @@ fn obsolete_segment_may_be_empty_or_recycled() {
 #[test]
 fn gap_is_damage_if_one_needed_record_was_in_it() {
     let disk = copied(1, 80);
-    let chain = recovery::Chain::read_from(&disk, LogKind::Wal, "/log".as_ref(), 80).unwrap();
+    let chain = recovery::Chain::read(&disk, LogKind::Wal, "/log".as_ref(), 80).unwrap();
     disk.remove(&chain.segments[0].path).unwrap();
     let first_left = chain.segments[1].header.first_index;
     assert_gap(&disk, first_left - 1);

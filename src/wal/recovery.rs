@@ -92,14 +92,9 @@ impl ChainSegment {
 }
 
 impl Chain {
-    /// Reads the directory and every segment's header.
-    pub fn read(disk: &dyn Disk, kind: LogKind, dir: &Path) -> Result<Self, WalError> {
-        Self::read_from(disk, kind, dir, 0)
-    }
-
-    /// Like [`Self::read`], for an owner that needs no data below the index `needed_from`.
-    #[doc(hidden)]
-    pub fn read_from(
+    /// Reads the directory and every segment's header. The owner needs no data below the index
+    /// `needed_from`.
+    pub fn read(
         disk: &dyn Disk,
         kind: LogKind,
         dir: &Path,
@@ -320,36 +315,21 @@ pub fn open(
     options: Options,
     visit: &mut Visit<'_>,
 ) -> Result<(Writer, RecoveryReport), WalError> {
-    open_from(disk, options, 0, visit)
+    open_with(disk, options, visit, &mut OnCut::Refuse)
 }
 
-/// Like [`open`], for an owner that could [release](Writer::release_below) the log below the index
-/// `needed_from`. Segments before the needed part are removed, even if they have gaps or damage.
-#[doc(hidden)]
-pub fn open_from(
-    disk: &Arc<dyn Disk>,
-    options: Options,
-    needed_from: u64,
-    visit: &mut Visit<'_>,
-) -> Result<(Writer, RecoveryReport), WalError> {
-    open_with(disk, options, needed_from, visit, &mut OnCut::Refuse)
-}
-
-/// Like [`open_from`], but accepts the loss if the log was cut short. No trace of the cut remains.
-#[doc(hidden)]
+/// Like [`open`], but accepts the loss if the log was cut short. No trace of the cut remains.
 pub fn open_remains(
     disk: &Arc<dyn Disk>,
     options: Options,
-    needed_from: u64,
     visit: &mut Visit<'_>,
 ) -> Result<(Writer, RecoveryReport), WalError> {
-    open_with(disk, options, needed_from, visit, &mut OnCut::Accept { was_cut: false })
+    open_with(disk, options, visit, &mut OnCut::Accept { was_cut: false })
 }
 
 fn open_with(
     disk: &Arc<dyn Disk>,
     mut options: Options,
-    needed_from: u64,
     visit: &mut Visit<'_>,
     on_cut: &mut OnCut,
 ) -> Result<(Writer, RecoveryReport), WalError> {
@@ -368,7 +348,7 @@ fn open_with(
     // 1. Read everything that is known to be durable. This comes before any change, so that a
     //    damaged log remains as it was found.
     let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
-    let chain = Chain::read_with(&**disk, options.kind, &options.dir, needed_from, on_cut)?;
+    let chain = Chain::read_with(&**disk, options.kind, &options.dir, options.needed_from, on_cut)?;
     let mut recovery = Recovery::new(disk, &options, visit, &chain);
     let mut tail = recovery.read_durable(&chain, &clean_ends, on_cut)?;
 
@@ -426,42 +406,28 @@ pub fn read(
     options: &Options,
     visit: &mut Visit<'_>,
 ) -> Result<Contents, WalError> {
-    read_from(disk, options, 0, visit)
+    read_with(disk, options, visit, &mut OnCut::Refuse)
 }
 
-/// Replays the same records as [`open_from`], but changes nothing.
-#[doc(hidden)]
-pub fn read_from(
-    disk: &Arc<dyn Disk>,
-    options: &Options,
-    needed_from: u64,
-    visit: &mut Visit<'_>,
-) -> Result<Contents, WalError> {
-    read_with(disk, options, needed_from, visit, &mut OnCut::Refuse)
-}
-
-/// Like [`read_from`], but also reads a log that was cut short. Returns whether it was.
-#[doc(hidden)]
+/// Like [`read`], but also reads a log that was cut short. Returns whether it was.
 pub fn read_remains(
     disk: &Arc<dyn Disk>,
     options: &Options,
-    needed_from: u64,
     visit: &mut Visit<'_>,
 ) -> Result<(Contents, bool), WalError> {
     let mut on_cut = OnCut::Accept { was_cut: false };
-    let contents = read_with(disk, options, needed_from, visit, &mut on_cut)?;
+    let contents = read_with(disk, options, visit, &mut on_cut)?;
     Ok((contents, matches!(on_cut, OnCut::Accept { was_cut: true })))
 }
 
 fn read_with(
     disk: &Arc<dyn Disk>,
     options: &Options,
-    needed_from: u64,
     visit: &mut Visit<'_>,
     on_cut: &mut OnCut,
 ) -> Result<Contents, WalError> {
     let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
-    let chain = Chain::read_with(&**disk, options.kind, &options.dir, needed_from, on_cut)?;
+    let chain = Chain::read_with(&**disk, options.kind, &options.dir, options.needed_from, on_cut)?;
     let mut recovery = Recovery::new(disk, options, visit, &chain);
     let tail = recovery.read_durable(&chain, &clean_ends, on_cut)?;
     recovery.replay_tail(&tail)?;

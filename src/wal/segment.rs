@@ -53,7 +53,6 @@ impl SegmentReader {
         &self.header
     }
     /// The file's length when it got its name, if the header records that.
-    #[doc(hidden)]
     #[must_use]
     pub const fn filled_bytes(&self) -> Option<u64> {
         if self.filled_bytes == 0 { None } else { Some(self.filled_bytes) }

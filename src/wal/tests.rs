@@ -66,7 +66,6 @@ fn write_unsynced(writer: &mut Writer) {
 /// Does the next job of maintenance, which there must be.
 fn maintain_once(writer: &mut Writer) {
     let job = writer.maintenance().unwrap();
-    assert_eq!(job.lane(), beachdb_env::Lane::Maintenance);
     writer.maintenance_done(job.run()).unwrap();
 }
 
@@ -88,7 +87,7 @@ pub(super) fn segment(id: u64) -> PathBuf {
 fn what_was_synced_is_there_after_a_power_loss() {
     let disk = SimDisk::new(1);
     let (mut writer, report, found) = open_log(&disk).unwrap();
-    assert!(found.is_empty() && report.was_clean(), "{report}");
+    assert!(found.is_empty() && was_clean(&report), "{report}");
     for index in 1..=100 {
         let id = put(&mut writer, index);
         if index % 7 == 0 {
@@ -210,7 +209,7 @@ fn a_written_and_unsynced_group_survives_the_process_but_not_the_machine() {
             disk.restart();
             let (_, report, found) = open_log(&disk).unwrap();
             assert_eq!(report.copied_records, 1, "the one above the watermark: {report}");
-            assert!(!report.was_clean(), "{report}");
+            assert!(!was_clean(&report), "{report}");
             lost += u32::from(found == [1]);
         }
         assert_eq!(lost == 0, survives, "{kind:?}");
@@ -434,7 +433,7 @@ fn a_clean_close_leaves_nothing_to_copy_and_restarts_do_not_pile_up_segments() {
     writer.close_blocking().unwrap();
     for _ in 0..10 {
         let (mut writer, report, found) = open_log(&disk).unwrap();
-        assert!(report.was_clean(), "{report}");
+        assert!(was_clean(&report), "{report}");
         assert_eq!(found, [1, 2, 3]);
         writer.close_blocking().unwrap();
     }
@@ -1231,4 +1230,9 @@ proptest! {
             prop_assert!(found.len() <= 6, "{report}");
         }
     }
+}
+
+/// Whether no write was in progress when the log's process ended.
+fn was_clean(report: &RecoveryReport) -> bool {
+    report.cut.as_ref().is_none_or(|cut| cut.recycled) && report.copied_records == 0
 }

@@ -45,14 +45,9 @@ struct Newest {
 }
 
 impl LogCheck {
-    /// Starts a check of the segments that are now in `dir`.
-    pub fn new(disk: Arc<dyn Disk>, kind: LogKind, dir: PathBuf) -> Result<Self, WalError> {
-        Self::starting_at(disk, kind, dir, 0)
-    }
-
-    /// Like [`Self::new`], for an owner that needs no data below the index `needed_from`.
-    #[doc(hidden)]
-    pub fn starting_at(
+    /// Starts a check of the segments that are now in `dir`. The owner needs no data below the index
+    /// `needed_from`.
+    pub fn new(
         disk: Arc<dyn Disk>,
         kind: LogKind,
         dir: PathBuf,
@@ -62,7 +57,7 @@ impl LogCheck {
         let clean_ends = CleanEnds::read(&*disk, &dir)?;
         let mut reading = 1;
         let left = loop {
-            match Chain::read_from(&*disk, kind, &dir, needed_from) {
+            match Chain::read(&*disk, kind, &dir, needed_from) {
                 // A segment may have been released between the list of names and the look at its
                 // header.
                 Err(_) if reading < READINGS => reading += 1,
@@ -119,7 +114,7 @@ impl LogCheck {
 
     /// Whether the log still has a segment with the same header.
     fn is_in_use(&self, segment: &ChainSegment) -> Result<bool, WalError> {
-        let chain = Chain::read_from(&*self.disk, self.kind, &self.dir, self.needed_from)?;
+        let chain = Chain::read(&*self.disk, self.kind, &self.dir, self.needed_from)?;
         Ok(chain.segments.iter().any(|now| now.header == segment.header))
     }
 

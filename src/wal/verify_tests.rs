@@ -12,7 +12,7 @@ fn log_of(records: u64) -> (SimDisk, Writer) {
 }
 
 fn check_of(disk: &SimDisk) -> LogCheck {
-    LogCheck::new(shared(disk), LogKind::Wal, "/log".into()).unwrap()
+    LogCheck::new(shared(disk), LogKind::Wal, "/log".into(), 0).unwrap()
 }
 
 /// Checks to the end. What was wrong, and in which step it was said.

@@ -1,7 +1,7 @@
 //! What a follower that takes nothing costs the others: no write, and little memory.
 
-use beachdb::base::batch::WriteBatch;
 use beachdb::client::{Client, ScanOptions};
+use beachdb_base::batch::WriteBatch;
 use bytes::Bytes;
 use std::fs;
 use std::time::Instant;

@@ -2,8 +2,8 @@
 //! the file and what to do; a damaged table that is found only by reading fails the reads it must
 //! and no others.
 
-use beachdb::base::checksum::{crc32c, extend};
-use beachdb::proto::{ErrorCode, Request, Response};
+use beachdb_base::checksum::{crc32c, extend};
+use beachdb_proto::{ErrorCode, Request, Response};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -2,10 +2,10 @@
 //! answer, the daemon does not panic and does not grow, and other clients go on. What is random is
 //! in `random_bytes`.
 
-use beachdb::limits;
-use beachdb::proto::frame::FLAG_NO_CRC;
-use beachdb::proto::peer::{self, PeerFrame};
-use beachdb::proto::{CONNECTION_OPCODE, Effect, ErrorCode, Opcode, REPLY_BIT, Request, Response};
+use beachdb_base::limits;
+use beachdb_proto::frame::FLAG_NO_CRC;
+use beachdb_proto::peer::{self, PeerFrame};
+use beachdb_proto::{CONNECTION_OPCODE, Effect, ErrorCode, Opcode, REPLY_BIT, Request, Response};
 use std::io::Write;
 use std::time::{Duration, Instant};
 use testkit::{Daemon, frame_of, let_time_pass, netcat, seal};

@@ -1,8 +1,8 @@
 //! Checkpoints of a cluster under load, a new cluster made of one and grown, and checks of files,
 //! with the real binaries.
 
-use beachdb::base::NodeId;
 use beachdb::client::{AdminRequest, Client, ScanOptions};
+use beachdb_base::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::process::Output;

@@ -1,9 +1,9 @@
 //! Clusters that have one name and must not mix, on real processes: formed apart, made by
 //! `beachd recover`, or begun from different lists.
 
-use beachdb::base::NodeId;
-use beachdb::proto::request::AdminRequest;
-use beachdb::proto::{ErrorCode, Request};
+use beachdb_base::NodeId;
+use beachdb_proto::request::AdminRequest;
+use beachdb_proto::{ErrorCode, Request};
 use std::path::Path;
 use testkit::cluster::Cluster;
 use testkit::{program, wait_until};
@@ -54,7 +54,7 @@ fn two_clusters_of_one_name_refuse_each_other() {
     let at = cluster.node(2).peer.to_string();
     let add = AdminRequest::Add { node: NodeId(2), peer_address: &at };
     let refused = cluster.node(1).connect().ask(&Request::Admin(add)).response;
-    let beachdb::proto::Response::Error(error) = refused else { panic!("{refused:?}") };
+    let beachdb_proto::Response::Error(error) = refused else { panic!("{refused:?}") };
     assert_eq!(error.code, ErrorCode::BadRequest, "{error}");
     for words in ["another cluster with the same name", &here, &there] {
         assert!(error.message.contains(words), "{words}: {error}");
@@ -101,7 +101,7 @@ fn what_is_left_of_a_cluster_is_refused_by_the_one_that_recover_made() {
     // Two of three serve the old cluster among themselves, as `recover` says; nothing of it reaches
     // the new one.
     let mut wire = cluster.node(3).connect();
-    assert!(!matches!(wire.put(b"k", b"new").response, beachdb::proto::Response::Error(_)));
+    assert!(!matches!(wire.put(b"k", b"new").response, beachdb_proto::Response::Error(_)));
     assert_eq!(cluster.get(1, b"k").as_deref(), Some(&b"old"[..]));
     assert_eq!(cluster.node(3).field("role"), "leader");
 }

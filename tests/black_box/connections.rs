@@ -4,7 +4,7 @@
 mod batches;
 mod tcp_options;
 
-use beachdb::proto::{ErrorCode, Request, Response};
+use beachdb_proto::{ErrorCode, Request, Response};
 use std::time::Duration;
 use testkit::{Ability, Daemon, Wire, has_program, let_time_pass, skip};
 
@@ -42,7 +42,7 @@ fn ten_thousand_idle_connections_cost_little_and_are_all_served() {
     }
     // Everyone says something once, all at the same time.
     let mut ping = Vec::new();
-    let deadline_ms = beachdb::base::limits::MAX_DEADLINE_MS as u32;
+    let deadline_ms = beachdb_base::limits::MAX_DEADLINE_MS as u32;
     Request::Ping.encode(&mut ping, 1, deadline_ms).expect("it fits");
     for client in &mut clients {
         client.send_raw(&ping);

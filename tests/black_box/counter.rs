@@ -2,10 +2,10 @@
 //! again: no increment that was acknowledged is lost, none counts twice, and no two clients are
 //! told the same number.
 
-use beachdb::base::SequenceNumber;
-use beachdb::base::batch::WriteBatch;
-use beachdb::base::conditions::Expect;
-use beachdb::proto::{ErrorCode, Opcode, Request, Response};
+use beachdb_base::SequenceNumber;
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::conditions::Expect;
+use beachdb_proto::{ErrorCode, Opcode, Request, Response};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,7 @@
 //! The daemon as a person meets it: one command starts it, text lines work in netcat, HTTP pages
 //! tell its state, wrong settings are refused with a reason, and SIGTERM ends it cleanly.
 
-use beachdb::proto::{ErrorCode, Opcode, Request, Response};
+use beachdb_proto::{ErrorCode, Opcode, Request, Response};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
@@ -104,7 +104,7 @@ fn hex_shows_the_frame_of_each_command_and_of_its_reply() {
         .filter_map(|line| line.strip_prefix("# ").and_then(|row| row.get(10..33)))
         .collect();
     let mut client = daemon.connect();
-    client.send_raw(&beachdb::proto::text::from_hex(&frame).expect("hex digits"));
+    client.send_raw(&beachdb_proto::text::from_hex(&frame).expect("hex digits"));
     assert!(matches!(client.reply().response, Response::Value { value, .. } if *value == *b"v"));
 }
 
@@ -168,7 +168,7 @@ fn the_http_port_is_bounded_and_silent_strangers_keep_nobody_out() {
     let mut daemon = Daemon::start(&dir.path().join("data"), &[]);
     let connect = || std::net::TcpStream::connect(daemon.http).expect("the HTTP port accepts");
     let mut silent: Vec<_> =
-        (0..3 * beachdb::limits::MAX_HTTP_CONNECTIONS).map(|_| connect()).collect();
+        (0..3 * beachdb_base::limits::MAX_HTTP_CONNECTIONS).map(|_| connect()).collect();
     assert!(http_get(daemon.http, "/healthz").starts_with("HTTP/1.1 200"));
     silent[0].set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
     let end = testkit::read_some(&mut silent[0], &mut [0]);
@@ -185,7 +185,7 @@ fn who_has_his_page_and_does_not_close_the_connection_keeps_nobody_from_the_http
     let dir = temp();
     let mut daemon = Daemon::start(&dir.path().join("data"), &[]);
     let mut served = Vec::new();
-    for _ in 0..2 * beachdb::limits::MAX_HTTP_CONNECTIONS {
+    for _ in 0..2 * beachdb_base::limits::MAX_HTTP_CONNECTIONS {
         let mut socket = std::net::TcpStream::connect(daemon.http).expect("the HTTP port accepts");
         socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
         socket.write_all(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n").expect("it reads");
@@ -682,14 +682,14 @@ fn a_client_that_sends_through_a_stop_learns_what_became_of_every_write() {
                             assert!(written.insert(reply.header.request_id));
                         }
                         Response::Error(e) if e.code == ErrorCode::ShuttingDown => {
-                            assert_eq!(e.effect, beachdb::proto::Effect::NotApplied);
+                            assert_eq!(e.effect, beachdb_proto::Effect::NotApplied);
                             if reply.header.request_id == 0 {
                                 break wire;
                             }
                         }
                         // One slow sync, and what four clients have in flight would wait too long.
                         Response::Error(e) if e.code == ErrorCode::Busy => {
-                            assert_eq!(e.effect, beachdb::proto::Effect::NotApplied);
+                            assert_eq!(e.effect, beachdb_proto::Effect::NotApplied);
                         }
                         other => panic!("{other:?}"),
                     }

@@ -1,7 +1,7 @@
 //! Limits of a disk other than its free bytes: inodes, and the largest file that a process may
 //! write.
 
-use beachdb::proto::{Effect, ErrorCode, Response};
+use beachdb_proto::{Effect, ErrorCode, Response};
 use std::fs;
 use testkit::small_disk::SmallDisk;
 use testkit::{Ability, Daemon, or_skip, wait_for, wait_until};

@@ -1,11 +1,11 @@
 //! Who comes in: TLS for clients and between nodes, with certificates made by the tests.
 
 use crate::certs::{Authority, NOT_AFTER_S};
-use beachdb::base::batch::WriteBatch;
 use beachdb::client::{Client, ClientError, ClientOptions, ClientTls, Identity, ScanOptions};
-use beachdb::env::os::OsDisk;
-use beachdb::limits::{MAX_VALUE_BYTES, TLS_HANDSHAKE_NS};
-use beachdb::proto::{ErrorCode, Request};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::{MAX_VALUE_BYTES, TLS_HANDSHAKE_NS};
+use beachdb_env::os::OsDisk;
+use beachdb_proto::{ErrorCode, Request};
 use std::fs;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};

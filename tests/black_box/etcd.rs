@@ -18,7 +18,7 @@ mod ranges;
 mod revisions;
 mod snapshot;
 
-use beachdb::proto::{Request, TraceRequest};
+use beachdb_proto::{Request, TraceRequest};
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};

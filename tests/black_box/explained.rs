@@ -1,11 +1,11 @@
 //! What a request waited for: the flag EXPLAIN, TRACE, and the slow log, asked of real nodes; and
 //! the flight recorder's files.
 
-use beachdb::base::dump::{self, DumpReason};
-use beachdb::base::recorder::TraceEvent;
 use beachdb::client::Client;
-use beachdb::proto::frame::FLAG_EXPLAIN;
-use beachdb::proto::{ErrorCode, Opcode, Request, Response, TraceRequest};
+use beachdb_base::dump::{self, DumpReason};
+use beachdb_base::recorder::TraceEvent;
+use beachdb_proto::frame::FLAG_EXPLAIN;
+use beachdb_proto::{ErrorCode, Opcode, Request, Response, TraceRequest};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -128,7 +128,7 @@ fn what_cannot_be_explained_is_refused_and_the_connection_goes_on() {
     nothing(&mut wire);
 
     let mut bad = Vec::new();
-    let open = beachdb::proto::frame::begin(&mut bad, Opcode::Trace.byte(), 0, 8, 0);
+    let open = beachdb_proto::frame::begin(&mut bad, Opcode::Trace.byte(), 0, 8, 0);
     bad.extend_from_slice(&[9; 16]);
     open.finish(&mut bad).expect("it fits");
     wire.send_raw(&bad);

@@ -1,7 +1,7 @@
 //! `beachctl export` and `import`.
 
-use beachdb::base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb::client::ScanOptions;
+use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use serde_json::Value;
 use testkit::Beachd;
 use testkit::client;

@@ -2,9 +2,9 @@
 //! a session writes once.
 
 use crate::client_of;
-use beachdb::base::SequenceNumber;
 use beachdb::client::Effect;
-use beachdb::proto::{Request, Response};
+use beachdb_base::SequenceNumber;
+use beachdb_proto::{Request, Response};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;

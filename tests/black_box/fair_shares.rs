@@ -1,12 +1,12 @@
 //! One user's reads, watches, connections, and logins harm neither other clients nor the node.
 
 use crate::users::{as_user, guarded, token};
-use beachdb::base::access::Secret;
-use beachdb::base::batch::WriteBatch;
-use beachdb::base::txn::{OpResult, Txn, TxnOp};
-use beachdb::base::{LeaseId, SequenceNumber};
-use beachdb::limits::{MAX_LEASES, MAX_VALUE_BYTES, MAX_WIRE_SNAPSHOTS};
-use beachdb::proto::{
+use beachdb_base::access::Secret;
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::{MAX_LEASES, MAX_VALUE_BYTES, MAX_WIRE_SNAPSHOTS};
+use beachdb_base::txn::{OpResult, Txn, TxnOp};
+use beachdb_base::{LeaseId, SequenceNumber};
+use beachdb_proto::{
     AdminRequest, AuthRequest, ErrorCode, KeyList, LeaseRequest, Request, Response, ScanRange,
     ScanRequest,
 };

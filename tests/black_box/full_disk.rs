@@ -2,7 +2,7 @@
 //! deletes go on, a full node can be restarted, and when there is space again it takes writes again
 //! by itself. Clusters of full and slow disks are in `tests/cluster_history/disks.rs`.
 
-use beachdb::proto::{Effect, ErrorCode, Response};
+use beachdb_proto::{Effect, ErrorCode, Response};
 use testkit::small_disk::SmallDisk;
 use testkit::{Ability, Daemon, or_skip, wait_for};
 
@@ -134,7 +134,7 @@ fn disk_at_zero_recovers_after_deletes() {
     }
 
     let mut client = daemon.connect();
-    let mut deletes = beachdb::base::batch::WriteBatch::new();
+    let mut deletes = beachdb_base::batch::WriteBatch::new();
     for n in (0..900_u32).filter(|n| n % 10 != 0) {
         deletes.delete(&n.to_be_bytes()).expect("a key");
     }

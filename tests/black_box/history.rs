@@ -1,9 +1,9 @@
 //! What the history costs, and how it undoes a mistake.
 
 use crate::users::{as_user, guarded};
-use beachdb::base::batch::WriteBatch;
-use beachdb::base::limits::MAX_KEY_BYTES;
-use beachdb::base::txn::{OpResult, TxnOp};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::MAX_KEY_BYTES;
+use beachdb_base::txn::{OpResult, TxnOp};
 use serde_json::{Value, json};
 use std::time::Duration;
 use testkit::client;

@@ -2,8 +2,8 @@
 //! after the restart, nothing is there that was never sent, a batch is there whole or not at all,
 //! and recovering twice gives the same.
 
-use beachdb::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
-use beachdb::proto::{Opcode, Request, Response, ScanEntry};
+use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
+use beachdb_proto::{Opcode, Request, Response, ScanEntry};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};

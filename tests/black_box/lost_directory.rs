@@ -2,7 +2,7 @@
 //! no writes any more, says why, and calls nothing safe that it cannot see. A member of a cluster
 //! hands over, and neither votes nor acknowledges.
 
-use beachdb::proto::{Effect, ErrorCode, Response};
+use beachdb_proto::{Effect, ErrorCode, Response};
 use std::fs;
 use std::path::Path;
 use std::thread;

@@ -1,7 +1,7 @@
 //! MONITOR on a real node: who watches sees what others ask, and nobody waits for who watches.
 
-use beachdb::limits::MAX_MONITOR_EVENTS;
-use beachdb::proto::{MonitorRequest, Opcode, Request, Response};
+use beachdb_base::limits::MAX_MONITOR_EVENTS;
+use beachdb_proto::{MonitorRequest, Opcode, Request, Response};
 use serde_json::Value;
 use std::time::Instant;
 use testkit::Daemon;

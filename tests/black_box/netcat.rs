@@ -2,8 +2,8 @@
 
 use crate::certs::Authority;
 use beachdb::client::ClientTls;
-use beachdb::env::os::OsDisk;
-use beachdb::proto::{ErrorCode, Request};
+use beachdb_env::os::OsDisk;
+use beachdb_proto::{ErrorCode, Request};
 use std::io::{ErrorKind, IoSlice};
 use std::net::Shutdown;
 use testkit::{Beachd, Daemon, beachctl, frame_of, netcat, wait_until};

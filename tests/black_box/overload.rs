@@ -1,8 +1,8 @@
 //! Clients that ask for more than their share, and what others see of it; and the wire as an
 //! independent program reads it.
 
-use beachdb::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb::proto::{Opcode, Request, Response};
+use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
+use beachdb_proto::{Opcode, Request, Response};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

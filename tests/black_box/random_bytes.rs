@@ -7,11 +7,11 @@
 
 use crate::strangers::{greet, hello};
 use beach_decoders::seeds;
-use beachdb::base::ClusterUid;
-use beachdb::env::sim::SimRandom;
-use beachdb::proto::frame::HEADER_BYTES;
-use beachdb::proto::peer::{PeerHello, PeerOpcode};
-use beachdb::proto::{Opcode, Request, ScanRange, ScanRequest};
+use beachdb_base::ClusterUid;
+use beachdb_env::sim::SimRandom;
+use beachdb_proto::frame::HEADER_BYTES;
+use beachdb_proto::peer::{PeerHello, PeerOpcode};
+use beachdb_proto::{Opcode, Request, ScanRange, ScanRequest};
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

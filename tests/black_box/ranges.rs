@@ -3,9 +3,9 @@
 //! command, `counter.rs` counts by compare-and-set.
 
 use crate::client_of;
-use beachdb::base::batch::WriteBatch;
-use beachdb::base::conditions::Expect;
 use beachdb::client::{AdminRequest, Client, ScanOptions};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::conditions::Expect;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use testkit::cluster::Cluster;

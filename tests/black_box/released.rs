@@ -13,15 +13,14 @@ mod restored;
 mod states;
 mod timeline;
 
-use beachdb::base::NodeId;
-use beachdb::base::access::Token;
 use beachdb::client::{AdminRequest, Client, ClientError, ClientOptions, Login, ScanOptions};
 use beachdb::engine::manifest::{self, Replay};
 use beachdb::engine::{Db, DbOptions};
-use beachdb::env::os::OsDisk;
-use beachdb::proto::{ErrorCode, text};
+use beachdb_base::NodeId;
+use beachdb_base::access::Token;
+use beachdb_env::os::OsDisk;
+use beachdb_proto::{ErrorCode, text};
 use serde_json::{Value, json};
-use std::any::type_name;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
@@ -357,23 +356,4 @@ fn released_split_node_serves_its_regions() {
             }
         }
     }
-}
-
-/// Programs of 0.1.0 name the modules of the server by these paths.
-#[test]
-fn released_modules_are_exported() {
-    use beachdb::{node, raft, raft_log, server, sstable, tls, wal};
-    let names = [
-        type_name::<node::Effect>(),
-        type_name::<node::MapMachine>(),
-        type_name::<raft::Settings>(),
-        type_name::<raft_log::LogImage>(),
-        type_name::<server::door::Door>(),
-        type_name::<sstable::TableBuilder>(),
-        type_name::<tls::ServerTls>(),
-        type_name::<wal::WalError>(),
-    ];
-    let crates = names.map(|name| name.split("::").next().expect("a path"));
-    let modules = ["node", "node", "raft", "raft_log", "server", "sstable", "tls", "wal"];
-    assert_eq!(crates, modules.map(|module| format!("beachdb_{module}")));
 }

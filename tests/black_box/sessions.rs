@@ -2,12 +2,12 @@
 //! what reads show.
 
 use crate::users::user;
-use beachdb::base::LeaseId;
-use beachdb::base::access::{Rights, Secret};
-use beachdb::base::batch::{RESERVED_KEY_PREFIX, WriteBatch};
 use beachdb::client::{Client, ClientOptions};
-use beachdb::limits::MAX_SESSIONS;
-use beachdb::proto::{
+use beachdb_base::LeaseId;
+use beachdb_base::access::{Rights, Secret};
+use beachdb_base::batch::{RESERVED_KEY_PREFIX, WriteBatch};
+use beachdb_base::limits::MAX_SESSIONS;
+use beachdb_proto::{
     AuthRequest, Effect, ErrorCode, LeaseRequest, Opcode, Request, Response, ScanRange,
 };
 use std::io::{Read, Write};

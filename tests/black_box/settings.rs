@@ -1,6 +1,6 @@
 //! Settings from the outside: `check-config`, `print-config`, and what SIGHUP changes.
 
-use beachdb::proto::{ErrorCode, Request, Response, TraceRequest};
+use beachdb_proto::{ErrorCode, Request, Response, TraceRequest};
 use serde_json::Value;
 use std::fs;
 use std::path::Path;

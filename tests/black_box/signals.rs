@@ -1,6 +1,6 @@
 //! Signals as service managers and `timeout` send them.
 
-use beachdb::proto::{ErrorCode, Response};
+use beachdb_proto::{ErrorCode, Response};
 use testkit::{Daemon, wait_until};
 
 /// Signals that arrive together are one request to stop, because `timeout` sends SIGTERM twice.

@@ -1,8 +1,8 @@
 //! A node without flags fits its memory and its volume.
 
-use beachdb::base::batch::WriteBatch;
-use beachdb::base::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
-use beachdb::proto::{Effect, ErrorCode, Opcode, Request, Response};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
+use beachdb_proto::{Effect, ErrorCode, Opcode, Request, Response};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -282,8 +282,7 @@ fn all_watches_of_a_small_node_leave_room_for_a_snapshot() {
 
 /// A value of the largest size that does not compress.
 fn largest_value(seed: u64) -> Vec<u8> {
-    let word =
-        |n: u64| beachdb::base::hash::key_hash(&(seed << 32 | n).to_be_bytes()).to_be_bytes();
+    let word = |n: u64| beachdb_base::hash::key_hash(&(seed << 32 | n).to_be_bytes()).to_be_bytes();
     (0..MAX_VALUE_BYTES as u64 / 8).flat_map(word).collect()
 }
 

@@ -1,8 +1,8 @@
 //! Clients fill the kernel's queues of a node with 128 MiB. Only version 2 of cgroups charges the
 //! node for them. Under version 1, the long tests check its heap alone.
 
-use beachdb::base::SequenceNumber;
-use beachdb::proto::{Opcode, Request};
+use beachdb_base::SequenceNumber;
+use beachdb_proto::{Opcode, Request};
 use std::io::Write;
 use std::time::Duration;
 use testkit::cgroup::MemoryCgroup;

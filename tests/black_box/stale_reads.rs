@@ -1,8 +1,8 @@
 //! Stale reads of real processes say how old they are, also after the process was stopped.
 
-use beachdb::base::SequenceNumber;
 use beachdb::client::{Client, ClientOptions};
-use beachdb::proto::{Request, Response};
+use beachdb_base::SequenceNumber;
+use beachdb_proto::{Request, Response};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

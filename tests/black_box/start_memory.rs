@@ -1,9 +1,9 @@
 //! For each kind of state, the peak memory of a restart does not exceed that of the previous run.
 
-use beachdb::base::LeaseId;
-use beachdb::base::batch::WriteBatch;
-use beachdb::limits::{MAX_NEW_SESSIONS, MAX_RANGE_DELETES, MAX_SESSION_WINDOW};
-use beachdb::proto::{ErrorCode, LeaseRequest, Opcode, Request, Response};
+use beachdb_base::LeaseId;
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::{MAX_NEW_SESSIONS, MAX_RANGE_DELETES, MAX_SESSION_WINDOW};
+use beachdb_proto::{ErrorCode, LeaseRequest, Opcode, Request, Response};
 use testkit::{Daemon, Wire, batch_of, batch_ref, frame_of};
 
 /// What two runs of the same work may differ by.

@@ -2,13 +2,13 @@
 //! the members' places nor the memory, and are not all dialed. And nodes that say one thing and
 //! then another.
 
-use beachdb::base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
-use beachdb::proto::ErrorCode;
-use beachdb::proto::frame::{self, CrcPolicy, Decoded};
-use beachdb::proto::peer::{
+use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
+use beachdb_proto::ErrorCode;
+use beachdb_proto::frame::{self, CrcPolicy, Decoded};
+use beachdb_proto::peer::{
     self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage, PeerWelcome,
 };
-use beachdb::proto::request::AdminRequest;
+use beachdb_proto::request::AdminRequest;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::thread;

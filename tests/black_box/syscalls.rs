@@ -2,9 +2,9 @@
 //! fault has the consequence that `docs/internals/testing.md` lists, and nothing acknowledged is
 //! lost.
 
-use beachdb::base::SequenceNumber;
-use beachdb::limits::MAX_VALUE_BYTES;
-use beachdb::proto::{Effect, ErrorCode, Opcode, Request, Response};
+use beachdb_base::SequenceNumber;
+use beachdb_base::limits::MAX_VALUE_BYTES;
+use beachdb_proto::{Effect, ErrorCode, Opcode, Request, Response};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};

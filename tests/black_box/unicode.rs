@@ -2,7 +2,7 @@
 //! by code point. Where the file is not installed the tests say so and pass.
 
 use beachdb::client::Client;
-use beachdb::proto::{Opcode, Request, Response, ScanRange};
+use beachdb_proto::{Opcode, Request, Response, ScanRange};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;

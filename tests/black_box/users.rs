@@ -2,17 +2,17 @@
 //! others.
 
 use crate::certs::Authority;
-use beachdb::base::SequenceNumber;
-use beachdb::base::access::{AccessChange, Rights, Secret, Token, User, Verifier};
-use beachdb::base::batch::{BatchRef, WriteBatch};
-use beachdb::base::txn::{Txn, TxnOp};
 use beachdb::client::{Client, ClientError, ClientOptions, ClientTls, Login};
-use beachdb::env::os::OsDisk;
-use beachdb::proto::{
+use beachdb_base::LeaseId;
+use beachdb_base::SequenceNumber;
+use beachdb_base::access::{AccessChange, Rights, Secret, Token, User, Verifier};
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::txn::{Txn, TxnOp};
+use beachdb_env::os::OsDisk;
+use beachdb_proto::{
     AdminRequest, AuthRequest, ErrorCode, HelloRequest, KeyList, MonitorRequest, Opcode, Request,
     Response, ScanRange, ScanRequest, TraceRequest,
 };
-use beachdb_base::LeaseId;
 use beachdb_proto::{LeaseIds, LeaseRequest};
 use std::fs;
 use std::net::SocketAddr;
@@ -383,7 +383,7 @@ fn write_after_a_login_that_could_not_be_checked_is_refused() {
 
 #[test]
 fn refusals_of_batches_give_figures_that_add_up() {
-    let oversized = vec![1; beachdb::limits::MAX_BATCH_BYTES + 1];
+    let oversized = vec![1; beachdb_base::limits::MAX_BATCH_BYTES + 1];
     let refusal = BatchRef::parse(&oversized).expect_err("too large").to_string();
     assert!(refusal.starts_with(&format!("batch of {} bytes", oversized.len())), "{refusal}");
 

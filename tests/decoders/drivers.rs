@@ -358,7 +358,7 @@ pub fn inline_text(data: &[u8]) {
     }
 }
 
-/// `server::http_answer`: whatever comes is waited for, within the limit, or answered with a whole
+/// The HTTP port: whatever comes is waited for, within the limit, or answered with a whole
 /// reply or the beginning of an event stream.
 pub fn http(data: &[u8]) {
     let Some(reply) = http_reply(data) else {
@@ -392,7 +392,7 @@ pub fn http_reply(data: &[u8]) -> Option<String> {
             "beachd_up 1\n".into()
         }
     }
-    http_answer(data, &Fixed).map(|reply| String::from_utf8(reply).expect("text"))
+    http_answer(data, &Fixed).map(|reply| String::from_utf8(reply.bytes).expect("text"))
 }
 
 /// `wal`: one segment, scanned alone and recovered as a log of one segment.

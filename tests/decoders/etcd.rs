@@ -1,13 +1,19 @@
 //! The decoders of etcd's API: HTTP/1.1, HTTP/2, gRPC, protobuf, and JSON, through a connection of
 //! the server.
 
+use beachdb_base::access::AccessEntry;
 use beachdb_base::change::Changes;
 use beachdb_base::txn::TxnResult;
 use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_etcd::NodeView;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
-use beachdb_server::connection::{Connection, Incoming, NodeView, Sink};
+use beachdb_proto::{
+    Command, Effect, ErrorCode, ErrorReply, Opcode, Operation, Request, Response, WatchCommand,
+};
+use beachdb_server::connection::Connection;
+use beachdb_server::testing::{FakeHost, Recorder};
 use std::collections::VecDeque;
+use std::ops::Range;
 
 const NOW: Nanos = Nanos(1_000);
 /// The calls that have a message with fields, in gRPC and in JSON.
@@ -45,34 +51,38 @@ const CALLS: [(&str, &str); 27] = [
 #[derive(Default)]
 struct Node(VecDeque<(Opcode, u64)>);
 
-impl Sink for Node {
-    fn request(&mut self, Incoming { request_id, request, .. }: Incoming<'_>) {
-        // The node trusts its requests to be valid, as if they had come in a frame.
-        let mut bytes = Vec::new();
-        request.encode(&mut bytes, request_id, 0).expect("it fits in a frame");
-        let Ok(Decoded::Frame { header, body, .. }) = frame::decode(&bytes, CrcPolicy::Required)
-        else {
-            panic!("{request:?}")
-        };
-        assert_eq!(Request::decode_frame(&header, body), Ok(request));
-        self.0.push_back((request.opcode(), request_id));
+impl Recorder for Node {
+    fn request(&mut self, id: u64, request: Request<'_>, _: Range<Nanos>, _: usize) {
+        self.0.push_back((request.opcode(), id));
     }
 
-    fn is_stranger(&self) -> bool {
-        false
-    }
-
-    fn view(&self) -> NodeView {
-        NodeView {
-            requires_login: true,
-            has_leader: true,
-            floor: Some(SequenceNumber(2)),
-            max_txn_ops: 128,
-            max_held_bytes: 16 << 20,
-            last_seq: SequenceNumber(9),
-            ..NodeView::default()
+    /// The node trusts its commands to be valid, as if they had come in a frame.
+    fn command(&mut self, command: Command<'_>) {
+        self.0.push_back((command.operation.opcode(), command.id));
+        match command.operation {
+            Operation::Txn(it) => {
+                drop(it.txn.check(it.is_large, usize::MAX).expect("it is checked"))
+            }
+            // The node decodes the entry again before it proposes it.
+            Operation::Change(change) => drop(change.map(|it| AccessEntry::decode(&it.encode()))),
+            Operation::Watch(WatchCommand { from, wait_ms, max_bytes, start, end, .. }) => {
+                assert_fits_a_frame(Request::Watch { from, wait_ms, max_bytes, start, end });
+            }
+            Operation::Auth(auth) => assert_fits_a_frame(Request::Auth(auth)),
+            Operation::Lease(lease) => assert_fits_a_frame(Request::Lease(lease)),
+            Operation::Admin(admin) => assert_fits_a_frame(Request::Admin(admin)),
+            _ => {}
         }
     }
+}
+
+fn assert_fits_a_frame(request: Request<'_>) {
+    let mut bytes = Vec::new();
+    request.encode(&mut bytes, 1, 0).expect("it fits in a frame");
+    let Ok(Decoded::Frame { header, body, .. }) = frame::decode(&bytes, CrcPolicy::Required) else {
+        panic!("{request:?}")
+    };
+    assert_eq!(Request::decode_frame(&header, body), Ok(request));
 }
 
 fn h2_frame(kind: u8, flags: u8, stream: u8, body: &[u8]) -> Vec<u8> {
@@ -117,15 +127,25 @@ pub fn calls(data: &[u8]) {
         0 => rest.to_vec(),
         form => conversation(usize::from(*call), form == 1, rest),
     };
-    let (mut connection, mut node) = (Connection::new(NOW, true), Node::default());
+    let view = NodeView {
+        requires_login: true,
+        has_leader: true,
+        floor: Some(SequenceNumber(2)),
+        max_txn_ops: 128,
+        max_held_bytes: 16 << 20,
+        last_seq: SequenceNumber(9),
+        ..NodeView::default()
+    };
+    let mut node = FakeHost::<Node> { view, ..FakeHost::default() };
+    let mut connection = Connection::new(NOW, true);
     let (mut pieces, mut replies) = (stream.chunks(1 + usize::from(*call)), 0_usize);
     for steps in 0.. {
         assert!(steps < 100_000, "it never rests: {connection:?}");
         if connection.can_resume() {
-            connection.resume(NOW, &mut node);
+            connection.advance(NOW, &mut node);
         } else if let Some(piece) = connection.wants_bytes().then(|| pieces.next()).flatten() {
-            connection.receive(NOW, piece, &mut node);
-        } else if let Some((opcode, id)) = node.0.pop_front().filter(|_| replies < 50) {
+            connection.feed(NOW, piece, &mut node);
+        } else if let Some((opcode, id)) = node.asked.0.pop_front().filter(|_| replies < 50) {
             replies += 1;
             let seq = SequenceNumber(9);
             let reply = match opcode {
@@ -136,7 +156,7 @@ pub fn calls(data: &[u8]) {
                 Opcode::Txn => Response::Txn(TxnResult { seq, succeeded: true, ops: Vec::new() }),
                 _ => Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, "no")),
             };
-            connection.reply(NOW, opcode, id, &reply);
+            connection.deliver(NOW, opcode, id, reply.into());
         } else {
             break;
         }

@@ -13,11 +13,13 @@ use beachdb_engine::{
 use beachdb_env::Env;
 use beachdb_env::sim::{self, CrashKind, SimHandles};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
-use beachdb_server::connection::{Connection, Incoming, Sink, Timeouts};
+use beachdb_proto::{Command, Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
+use beachdb_server::connection::{Connection, Timeouts};
+use beachdb_server::testing::{FakeHost, Recorder};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 /// Choices, one after the other. Where the bytes end, each is the first one.
 struct Plan<'a>(&'a [u8]);
@@ -412,18 +414,17 @@ struct Asked {
     open: VecDeque<(Opcode, u64)>,
 }
 
-impl Sink for Asked {
-    fn request(&mut self, incoming: Incoming<'_>) {
-        let Incoming { request_id, request, received_at, deadline, bytes } = incoming;
+impl Recorder for Asked {
+    fn request(&mut self, request_id: u64, request: Request<'_>, time: Range<Nanos>, bytes: usize) {
         self.open.push_back((request.opcode(), request_id));
         request.encode(&mut self.all, request_id, 0).expect("the stream is shorter than a frame");
-        for number in [received_at.0, deadline.0, bytes as u64] {
+        for number in [time.start.0, time.end.0, bytes as u64] {
             self.all.extend_from_slice(&number.to_be_bytes());
         }
     }
 
-    fn is_stranger(&self) -> bool {
-        false
+    fn command(&mut self, command: Command<'_>) {
+        self.open.push_back((command.operation.opcode(), command.id));
     }
 }
 
@@ -435,19 +436,19 @@ fn converse(
     mut disturb: impl FnMut(&mut Connection),
 ) -> (Vec<u8>, Vec<u8>) {
     let mut connection = Connection::new(NOW, true);
-    let (mut asked, mut told) = (Asked::default(), Vec::new());
+    let (mut host, mut told) = (FakeHost::<Asked>::default(), Vec::new());
     let (mut pieces, mut answers) = (stream.chunks(cut), 0);
     while !connection.finished() {
         if connection.can_resume() {
-            connection.resume(NOW, &mut asked);
+            connection.advance(NOW, &mut host);
         } else if connection.wants_bytes() {
             match pieces.next() {
-                Some(piece) => connection.receive(NOW, piece, &mut asked),
-                None => connection.end_input(NOW, &mut asked),
+                Some(piece) => connection.feed(NOW, piece, &mut host),
+                None => connection.feed_end(NOW, &mut host),
             }
-        } else if let Some((opcode, id)) = asked.open.pop_front() {
+        } else if let Some((opcode, id)) = host.asked.open.pop_front() {
             answers += 1;
-            connection.reply(NOW, opcode, id, &answer(answers));
+            connection.deliver(NOW, opcode, id, answer(answers).into());
         } else {
             assert!(!connection.output().is_empty(), "nobody can go on: {connection:?}");
             connection.output_mut().write_to(&mut told).expect("memory takes all");
@@ -455,7 +456,7 @@ fn converse(
         }
         disturb(&mut connection);
     }
-    (asked.all, told)
+    (host.asked.all, told)
 }
 
 fn answer(number: u64) -> Response {

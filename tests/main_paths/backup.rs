@@ -4,8 +4,8 @@ mod cluster;
 mod failures;
 mod rewind;
 
-use beachdb::base::LeaseId;
 use beachdb::client::{Client, ScanEntry, ScanOptions};
+use beachdb_base::LeaseId;
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

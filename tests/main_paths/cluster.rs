@@ -1,11 +1,11 @@
 //! A cluster of real processes: it forms, elects, replicates, fails over, and refuses whom it
 //! should.
 
-use beachdb::base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
-use beachdb::proto::frame::{self, CrcPolicy, Decoded};
-use beachdb::proto::peer::{self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage};
-use beachdb::proto::request::AdminRequest;
-use beachdb::proto::{ErrorCode, Request, Response};
+use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
+use beachdb_proto::frame::{self, CrcPolicy, Decoded};
+use beachdb_proto::peer::{self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage};
+use beachdb_proto::request::AdminRequest;
+use beachdb_proto::{ErrorCode, Request, Response};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

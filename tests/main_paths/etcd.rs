@@ -1,6 +1,6 @@
 //! etcd's JSON over HTTP/1.1.
 
-use beachdb::base::batch::WriteBatch;
+use beachdb_base::batch::WriteBatch;
 use serde_json::{Value, json};
 use testkit::gateway::{Http, b64, number, start, text};
 use testkit::{Daemon, wait_until};

@@ -1,11 +1,11 @@
 //! Transactions over the wire: as typed into netcat, as a file of `beachctl`, and through the
 //! client library.
 
-use beachdb::base::SequenceNumber;
-use beachdb::base::limits::DEFAULT_TXN_OPS;
-use beachdb::base::txn::{OpResult, Txn, TxnOp, TxnResult};
 use beachdb::client::{Client, ClientOptions};
-use beachdb::proto::ErrorCode;
+use beachdb_base::SequenceNumber;
+use beachdb_base::limits::DEFAULT_TXN_OPS;
+use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
+use beachdb_proto::ErrorCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use testkit::client;

@@ -1,11 +1,11 @@
 //! The examples of `proto-spec/leases.md`.
 
 use super::{reply, request};
-use beachdb::base::batch::{BatchRef, WriteBatch};
-use beachdb::base::lease::{LeaseChange, Renewals};
-use beachdb::base::txn::{Txn, TxnOp};
-use beachdb::base::{LeaseId, LogIndex, SequenceNumber};
-use beachdb::proto::{LeaseIds, LeaseInfo, LeaseReply, LeaseRequest, Opcode, Request, Response};
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::lease::{LeaseChange, Renewals};
+use beachdb_base::txn::{Txn, TxnOp};
+use beachdb_base::{LeaseId, LogIndex, SequenceNumber};
+use beachdb_proto::{LeaseIds, LeaseInfo, LeaseReply, LeaseRequest, Opcode, Request, Response};
 use bytes::Bytes;
 
 /// The life of lease 7, by the names of the frames in the page.

@@ -3,15 +3,15 @@
 use super::{
     blocks, check_frames_of_pages, hex_of, membership, put_batch, run_vectors, spec, vectors,
 };
-use beachdb::base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term, checksum};
-use beachdb::proto::explain::{explain, peer_frame_json};
-use beachdb::proto::frame::{CrcPolicy, Decoded, decode};
-use beachdb::proto::peer::{
+use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term, checksum};
+use beachdb_proto::explain::{explain, peer_frame_json};
+use beachdb_proto::frame::{CrcPolicy, Decoded, decode};
+use beachdb_proto::peer::{
     self, AppendAnswer, Lane, PeerFrame, PeerHello, PeerMessage, PeerOpcode, PeerPong, PeerWelcome,
     SnapshotAnswer, WireEntry, WireRefusal, WireSnapshotMeta,
 };
-use beachdb::proto::text::to_hex;
-use beachdb::proto::{Effect, ErrorCode, ErrorReply, REPLY_BIT};
+use beachdb_proto::text::to_hex;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, REPLY_BIT};
 use bytes::Bytes;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -66,7 +66,7 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
         term: Term(3),
         payload: payload.into(),
     };
-    let no_op = beachdb::base::batch::WriteBatch::no_op();
+    let no_op = beachdb_base::batch::WriteBatch::no_op();
     let entries = vec![entry(42, no_op.into_bytes()), entry(43, put_batch().into_bytes())];
     let append_reply = |pressure, answer| {
         raft(PeerMessage::AppendReply { session: 5, round: 17, pressure, answer })

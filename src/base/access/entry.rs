@@ -18,7 +18,6 @@ pub enum AccessEntry {
 
 impl AccessEntry {
     /// Its bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         match self {

@@ -323,7 +323,6 @@ impl<'a> BatchRef<'a> {
     }
 
     /// Whether a user may have many login tokens from this entry on.
-    #[doc(hidden)]
     #[must_use]
     pub const fn begins_many_logins(&self) -> bool {
         self.bytes[1] == FLAG_MANY_LOGINS
@@ -353,7 +352,6 @@ impl<'a> BatchRef<'a> {
     }
 
     /// The numbers in the first entry of a restored or recovered cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn new_history(&self) -> Option<NewHistory> {
         if self.bytes[1] != FLAG_NEW_HISTORY {
@@ -363,14 +361,12 @@ impl<'a> BatchRef<'a> {
     }
 
     /// Whether times and batches are recorded after this entry.
-    #[doc(hidden)]
     #[must_use]
     pub const fn uses_timeline(&self) -> bool {
         self.bytes[1] & FLAG_TIMELINE != 0
     }
 
     /// The time that this entry records.
-    #[doc(hidden)]
     #[must_use]
     pub fn time_mark(&self) -> Option<TimeMark> {
         if self.bytes[1] != FLAG_TIMELINE {

@@ -8,8 +8,7 @@ use crate::varint::{len_slice, len_u64};
 type Length = Result<usize, BatchError>;
 
 impl TxnRef<'_> {
-    /// The length or the error of [`txn_request`](crate::batch::WriteBatch::txn_request).
-    #[doc(hidden)]
+    /// The length or the error of its request as a [large transaction](crate::batch::WriteBatch::large_txn).
     pub fn request_bytes(&self) -> Length {
         self.outline.encoded_len(Values(&self.values), true).map(batch_bytes)
     }

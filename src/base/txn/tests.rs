@@ -523,7 +523,7 @@ proptest! {
             // As in a node, the request and its log entry lend their values.
             let request = WriteBatch::txn(txn).unwrap();
             let borrowed = BatchRef::of_valid(request.as_bytes()).txn_ref().unwrap();
-            let entry = WriteBatch::txn_entry(&borrowed, false).unwrap();
+            let entry = WriteBatch::txn_entry(&borrowed, false, &mut Vec::new()).unwrap();
             let entry = BatchRef::parse(entry.as_bytes()).unwrap();
             let logged = txn.clone().without_reads();
             prop_assert_eq!(entry.txn(), Some(logged.clone()));
@@ -540,7 +540,7 @@ proptest! {
             let mut summary = Vec::new();
             plan.summary.encode(&mut summary);
             let summary = TxnSummary::decode(&summary).unwrap();
-            let reads = txn.clone().without_values().executed_reads(&summary).unwrap();
+            let reads = txn.clone().executed_reads(&summary).unwrap();
             let found = reads.into_iter().map(|executed| {
                 let found: Vec<_> = executed.parts.iter().flat_map(|part| {
                     let state = if part.after { &state } else { &before };

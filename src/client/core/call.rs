@@ -9,7 +9,7 @@ use beachdb_base::Nanos;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::query::Query;
 use beachdb_proto::frame::FLAG_EXPLAIN;
-use beachdb_proto::internal::named_leader;
+use beachdb_proto::named_leader;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use super::route::Route;
 use crate::ClientOptions;
 use crate::regions::Binding;
 use beachdb_base::{ClusterUid, Nanos, RegionId};
-use beachdb_proto::internal::ClusterIdentity;
+use beachdb_proto::ClusterIdentity;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 

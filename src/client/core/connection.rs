@@ -9,8 +9,8 @@ use super::deadline::Limits;
 use crate::ClientOptions;
 use beachdb_base::access::Secret;
 use beachdb_base::{ClusterUid, Nanos, NodeId, RegionId, ReplicaId};
+use beachdb_proto::ClusterIdentity;
 use beachdb_proto::documents::Members;
-use beachdb_proto::internal::ClusterIdentity;
 use beachdb_proto::{
     AuthRequest, ErrorCode, ErrorReply, HelloReply, HelloRequest, PROTOCOL_VERSION, Request,
     Response,

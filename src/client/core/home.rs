@@ -6,7 +6,7 @@ use crate::{Client, ClientError, Effect, ErrorCode, ErrorReply, locked};
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::region::RegionMap;
 use beachdb_base::{ClusterUid, RegionId};
-use beachdb_proto::internal::{ClusterIdentity, named_leader};
+use beachdb_proto::{ClusterIdentity, named_leader};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

@@ -3,7 +3,7 @@
 //! Each region has a uid of its own. The client learns it from the first node that answers there.
 
 use beachdb_base::{ClusterUid, RegionId};
-use beachdb_proto::internal::{ClusterIdentity, DescentMark};
+use beachdb_proto::{ClusterIdentity, DescentMark};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use std::collections::BTreeMap;
 

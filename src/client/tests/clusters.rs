@@ -2,7 +2,7 @@
 
 use super::*;
 use beachdb_base::{ClusterUid, ReplicaId};
-use beachdb_proto::internal::{ClusterIdentity, DescentMark};
+use beachdb_proto::{ClusterIdentity, DescentMark};
 
 const OURS: u64 = 1;
 const FOREIGN: u64 = 2;

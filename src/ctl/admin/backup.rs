@@ -21,7 +21,7 @@ use crate::text::exit::Exit;
 use crate::text::output::Failure;
 use beachdb_base::SequenceNumber;
 use beachdb_base::backup::{BackupError, BackupRead, BackupWriter, RegionHead};
-use beachdb_client::internal::cluster_uid;
+use beachdb_client::cluster_uid;
 use beachdb_client::{Client, ClientError, ErrorCode};
 use beachdb_proto::{Request, Response};
 use beachdb_terminal::text::size;

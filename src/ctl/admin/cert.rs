@@ -6,7 +6,7 @@ use crate::cli::args::Cert;
 use crate::text::output::{Failure, Output};
 use beachdb_env::os::special_files::write_file;
 use beachdb_env::os::wall_clock;
-use beachdb_tls::internal::{Authority, Issued};
+use beachdb_tls::{Authority, Issued};
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};

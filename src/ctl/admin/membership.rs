@@ -23,7 +23,7 @@ use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::query::Query;
 use beachdb_base::{LogIndex, NodeId};
-use beachdb_client::internal::ask_node;
+use beachdb_client::ask_node;
 use beachdb_client::{AdminRequest, Client, ClientError, Effect, ErrorCode};
 use beachdb_proto::documents::{Document, Members, Status};
 use beachdb_terminal::text::or_dash;

@@ -5,7 +5,7 @@
 use super::session::Session;
 use crate::text::exit::Exit;
 use crate::text::output::{Failure, error_document};
-use beachdb_client::internal::ask_node;
+use beachdb_client::ask_node;
 use beachdb_client::{Client, ClientError, ClientOptions};
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use crate::cli::args::Global;
 use crate::text::output::{Failure, Output};
 use beachdb_base::{Nanos, RegionId};
-use beachdb_client::internal::{Home, router_in};
 use beachdb_client::{Client, ClientError, ClientOptions, ClientTls, Endpoints, Login, Regions};
+use beachdb_client::{Home, router_in};
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
 use std::sync::Arc;

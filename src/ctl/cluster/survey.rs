@@ -8,7 +8,7 @@ pub use beachdb_doctor::survey::{Answer, Node, Survey, grouped, time};
 use super::answers::{self, ask, ask_with};
 use super::session::Session;
 use crate::text::printable::fetch;
-use beachdb_client::internal::clients_once;
+use beachdb_client::clients_once;
 use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
 use beachdb_env::os::wall_clock;
 use beachdb_proto::documents::{Document, Status};

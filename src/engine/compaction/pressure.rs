@@ -61,11 +61,7 @@ impl Pressure {
     /// Computes the pressure from the number of memtables and the `backlog`: the sstables of level
     /// 0 and the debt. `backlog` is `None` if compaction cannot run, because delays would not help
     /// it.
-    pub(crate) fn of_backlog(
-        memtables: f64,
-        backlog: Option<(usize, u64)>,
-        options: &CompactionOptions,
-    ) -> Self {
+    pub fn of(memtables: f64, backlog: Option<(usize, u64)>, options: &CompactionOptions) -> Self {
         // Each write asks, and there is rarely any pressure. So the common case has no division.
         let part = |x: f64, (from, to): (f64, f64)| {
             if x <= from { 0.0 } else { ((x - from) / (to - from)).min(1.0) }
@@ -165,11 +161,11 @@ mod tests {
         }
         let mut shape = Shape::default();
         shape.levels[0].tables = 9 * options.l0_tables;
-        let of_level_0 = Pressure::of(2.1, Some(&shape), &options);
+        let of_level_0 = Pressure::of(2.1, Some((shape.levels[0].tables, shape.debt)), &options);
         assert!(of_level_0.is_full() && of_level_0.reason() == StallReason::Level0);
         assert_eq!(Pressure::of(0.0, None, &options), Pressure::default());
         let in_debt = Shape { debt: 20 * options.base_bytes, ..Shape::default() };
-        let half = Pressure::of(0.0, Some(&in_debt), &options);
+        let half = Pressure::of(0.0, Some((in_debt.levels[0].tables, in_debt.debt)), &options);
         assert_eq!((half.value(), half.bytes_per_s()), (0.5, Some(4 * RATE_AT_FULL)));
         assert_eq!(half.reason(), StallReason::Debt);
         assert_eq!(half.ns_for(4 * RATE_AT_FULL), 1_000_000_000);
@@ -199,7 +195,8 @@ mod tests {
             level_0.bytes = 60 << 20 << 3;
             level_0.score = 1.0;
             shape.debt = debt(&shape);
-            let rate = Pressure::of(1.0, Some(&shape), &options).bytes_per_s();
+            let rate = Pressure::of(1.0, Some((shape.levels[0].tables, shape.debt)), &options)
+                .bytes_per_s();
             assert!(rate.is_none_or(|rate| rate > 30 << 20), "{gib} GiB: {rate:?}, {shape:?}");
         }
     }

@@ -396,7 +396,7 @@ impl Db {
 
         db.inner.lead().release_log();
         let mut flushed = db.inner.wait_for_flushes();
-        if wal::internal::was_left_open(&db.recovery) {
+        if wal::was_left_open(&db.recovery) {
             flushed = flushed.and_then(|()| upkeep::catch_up(&db.inner, &db.inner.lead()));
         }
         if let Err(e) = failure.map_or(flushed, |e| Err(e.into())) {

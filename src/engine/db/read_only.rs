@@ -321,12 +321,13 @@ pub(super) fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<E
     let mut fault = None;
     let log = wal::Options::new(LogKind::Wal, &dir);
     let needed_from = engine.flushed_applied().0.next().0;
-    let contents = wal::internal::read_from(&env.disk, &log, needed_from, &mut |record| {
-        if fault.is_none() {
-            fault = replay_one(&mut engine, &record).err();
-        }
-        Ok(())
-    })?;
+    let contents =
+        wal::read(&env.disk, &wal::Options { needed_from, ..log.clone() }, &mut |record| {
+            if fault.is_none() {
+                fault = replay_one(&mut engine, &record).err();
+            }
+            Ok(())
+        })?;
     if let Some(fault) = fault {
         return Err(fault);
     }

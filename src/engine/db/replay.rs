@@ -20,7 +20,7 @@ pub(super) fn replay(
     let mut waits = commit::CLOSE_WAITS;
     let needed_from = engine.releasable().next().0;
     let (writer, report) =
-        wal::internal::open_from(&env.disk, options, needed_from, &mut |record| {
+        wal::open(&env.disk, wal::Options { needed_from, ..options }, &mut |record| {
             if fault.is_none() {
                 fault = replay_one(engine, &record).err();
                 if let Err(e) = make_room(env, engine, &mut waits) {

@@ -26,7 +26,7 @@
 //! `tree.rs`). Its inline prefixes skip what the keys of a node have in common, because keys such
 //! as `user:000…` would otherwise all compare as equal.
 //!
-//! `cargo run --release --example memtable_bench` measures inserts, gets, scans, and memory.
+//! `cargo run --release -p beach-loadgen --example memtable_bench` measures inserts, gets, scans, and memory.
 mod arena;
 mod tree;
 

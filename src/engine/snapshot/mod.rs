@@ -53,7 +53,6 @@ mod unpack;
 pub use body::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION, SnapshotBody, SnapshotBodyError};
 pub(super) use install::{Incoming, Staged};
 pub use install::{InstallFault, SnapshotFiles, WriteJob};
-#[doc(hidden)]
 pub use unflushed::UnflushedSnapshot;
 pub use unpack::unpack;
 

@@ -69,7 +69,6 @@ pub fn release_large_blocks() {
 
 /// Makes glibc keep less free memory, at some cost in speed: all threads share one arena, and
 /// freed blocks of 128 KiB or more return to the system. Call it before any thread starts.
-#[doc(hidden)]
 pub fn keep_heap_small() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     {
@@ -79,7 +78,6 @@ pub fn keep_heap_small() {
 }
 
 /// Returns the free pages inside glibc's heap to the system. This takes longer on a larger heap.
-#[doc(hidden)]
 pub fn trim_heap() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: the call has no preconditions.

@@ -99,7 +99,6 @@ impl OsJobs {
 
     /// Lanes that never abort the process. If a job panics or a thread cannot start, the owner's
     /// next `poll` or `wait` unwinds, with the reason as a `String`.
-    #[doc(hidden)]
     #[must_use]
     pub fn unwinding(clock: Arc<dyn Clock>, wake: Arc<dyn Fn() + Send + Sync>) -> Self {
         Self::with(clock, wake, true)
@@ -147,7 +146,6 @@ impl OsJobs {
     }
 
     /// Runs all queued jobs, and waits for the end of the threads.
-    #[doc(hidden)]
     pub fn close(&self) {
         for lane in &self.lanes {
             lock(&lane.state).closing = true;

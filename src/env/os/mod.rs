@@ -23,11 +23,9 @@ mod in_place;
 mod jobs;
 mod lane_limit;
 mod name_lookup;
-#[doc(hidden)]
 pub mod platform;
 #[cfg(feature = "full")]
 mod random;
-#[doc(hidden)]
 pub mod special_files;
 mod timer;
 #[cfg(target_os = "linux")]
@@ -35,11 +33,9 @@ mod turns;
 mod usage;
 
 pub use allocator::{CachingAllocator, release_large_blocks};
-#[doc(hidden)]
 pub use allocator::{keep_heap_small, trim_heap};
 pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
-#[doc(hidden)]
 pub use guest_disk::GuestDisk;
 #[cfg(feature = "full")]
 pub use home::{expand_home, path_parser};
@@ -51,7 +47,6 @@ pub use random::OsRandom;
 #[cfg(target_os = "linux")]
 pub use turns::take_turns;
 pub use usage::{Usage, boot_id, usage, wall_clock};
-#[doc(hidden)]
 pub use usage::{UsedMemory, used_memory, virtual_bytes};
 
 use super::{Clock, Env};
@@ -168,7 +163,6 @@ pub fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> std::io::Res
 }
 
 /// A thread whose end can be awaited.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Thread(std::thread::JoinHandle<()>);
 

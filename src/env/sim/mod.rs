@@ -34,7 +34,6 @@ mod sweep;
 pub use disk::{CrashKind, SimDisk};
 pub use faults::{FailKind, FailOn, FailPoint, OpKind};
 pub use jobs::SimJobs;
-#[doc(hidden)]
 pub use sweep::{is_full_sweep, sweep};
 
 use super::{Clock, Env, Random};
@@ -59,7 +58,6 @@ impl SimClock {
         Self::default()
     }
     /// A clock at zero that knows the time of day, in milliseconds since 1970.
-    #[doc(hidden)]
     #[must_use]
     pub fn dated(origin_ms: u64) -> Self {
         Self { origin_ms: Some(origin_ms), ..Self::default() }

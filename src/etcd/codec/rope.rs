@@ -55,7 +55,6 @@ impl Rope {
     }
 
     /// The parts that are long enough to be shared with other ropes.
-    #[doc(hidden)]
     pub fn values(&self) -> impl Iterator<Item = &Bytes> {
         self.rest.iter().filter(|part| part.len() >= SHARED_BYTES)
     }

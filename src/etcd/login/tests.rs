@@ -1,12 +1,12 @@
 //! Tokens, with a node whose clock and state the test sets.
 
 use super::*;
-use crate::Backend;
+use crate::testing::FakeNode;
 use crate::{CallId, Calls, Head, NodeView, Output, route};
 use beachdb_base::Nanos;
 use beachdb_base::access::AccessEntry;
 use beachdb_base::txn::TxnResult;
-use beachdb_proto::{AdminRequest, Effect, ErrorCode, ErrorReply, Request};
+use beachdb_proto::{Command, Effect, ErrorCode, ErrorReply, Operation};
 
 const USER: u64 = 7;
 
@@ -40,47 +40,40 @@ struct Node {
     reads: Vec<u64>,
 }
 
-impl Backend for Node {
-    fn view(&self) -> NodeView {
-        NodeView { requires_login: true, has_leader: true, max_txn_ops: 1, ..NodeView::default() }
-    }
-
-    fn request(&mut self, id: u64, request: Request<'_>, _: Nanos, _: usize) {
-        let Request::Admin(AdminRequest::Access(change)) = request else {
-            return self.reads.push(id);
+impl Node {
+    fn port(&mut self) -> FakeNode<impl FnMut(Command<'_>)> {
+        let view = NodeView {
+            requires_login: true,
+            has_leader: true,
+            max_txn_ops: 1,
+            ..NodeView::default()
         };
-        let Ok(AccessEntry::TokenUse(token)) = AccessEntry::decode(change.0) else {
-            panic!("no use")
-        };
-        self.used_s = Some(token.used_s);
-        self.uses += 1;
-    }
-
-    fn end_wait(&mut self, _: u64) {}
-
-    fn include_previous(&mut self, _: u64) {}
-
-    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
-        let used_s =
-            Some(self.used_s.filter(|_| key == AccountKey::Token(TokenHash::of("b.token")))?);
-        Some(Account {
+        let (unix_s, used_s) = (self.unix_s, self.used_s);
+        let mut port = FakeNode::new(view, |command| {
+            let Operation::Change(change) = command.operation else {
+                return self.reads.push(command.id);
+            };
+            let Ok(AccessEntry::TokenUse(token)) = *change else { panic!("no use") };
+            self.used_s = Some(token.used_s);
+            self.uses += 1;
+        });
+        let account = Account {
             id: USER,
             name: "app".into(),
             is_admin: false,
             verifier: Verifier::NOBODY,
             replaced: None,
             used_s,
-        })
-    }
-
-    fn unix_s(&self) -> u64 {
-        self.unix_s
+        };
+        port.token = used_s.map(|_| (TokenHash::of("b.token"), account));
+        port.unix_s = unix_s;
+        port
     }
 }
 
 fn run(calls: &mut Calls, node: &mut Node) {
     while calls.is_runnable() {
-        calls.run(Nanos::ZERO, node);
+        calls.poll(Nanos::ZERO, &mut node.port());
     }
 }
 
@@ -101,7 +94,9 @@ fn open_stream_keeps_its_token_valid() {
             calls.tick();
             run(calls, &mut node);
         }
-        (account_of(&node, "b.token", node.unix_s).is_some(), node.uses)
+        let unix_s = node.unix_s;
+        let is_valid = account_of(&node.port(), "b.token", unix_s).is_some();
+        (is_valid, node.uses)
     };
     // A use is recorded at the first lookup after each step, which is every 640 s.
     assert_eq!(pass(&mut calls, 6_400), (true, 10));
@@ -124,7 +119,7 @@ fn unknown_token_waits_for_the_leader() {
         let (mut calls, id) = open(&mut node);
         assert_eq!((calls.take_output_of(id), node.reads.len()), (None, 1));
         node.used_s = used_s;
-        calls.reply(node.reads[0], reply);
+        calls.deliver(node.reads[0], reply.clone().into());
         run(&mut calls, &mut node);
         assert!(!calls.is_busy(), "the server's own read must not keep a connection open");
         assert_eq!(calls.take_output_of(id), status.map(Output::End));

@@ -23,7 +23,7 @@ use beachdb_base::access::{
 use beachdb_base::batch::prefix_end;
 use beachdb_base::limits::MAX_USER_NAME_BYTES;
 use beachdb_base::region::KeyRange;
-use beachdb_proto::internal::UserList;
+use beachdb_proto::UserList;
 use prost::Message;
 use std::collections::BTreeMap;
 

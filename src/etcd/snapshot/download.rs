@@ -3,7 +3,7 @@
 use crate::Status;
 use crate::bolt::BoltWriter;
 use crate::call::Call;
-use crate::messages::current::SnapshotResponse;
+use crate::messages::SnapshotResponse;
 use beachdb_base::SequenceNumber;
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};

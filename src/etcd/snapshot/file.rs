@@ -99,13 +99,11 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
     }
 
     /// Ignores the checksum, which etcd's own file `db` lacks.
-    #[doc(hidden)]
     pub fn open_unchecked(source: &'a S) -> Result<Self, String> {
         Ok(Self { bolt: BoltReader::open(source, source.bytes())? })
     }
 
     /// A hash of the keys, leases, and users. It does not depend on the layout of the pages.
-    #[doc(hidden)]
     pub fn content_hash(&self) -> Result<u64, String> {
         let mut hash = Context::new(&SHA256);
         for bucket in ["key", "lease", "auth", "authRoles", "authUsers", own_logins::BUCKET] {
@@ -143,7 +141,6 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
 
     /// The same, but it returns the revisions whose state is complete. A version that exceeds a
     /// limit is skipped if a later change has replaced it, and the history then begins there.
-    #[doc(hidden)]
     pub fn read_history<E: From<String>>(
         &self,
         mut visit: impl FnMut(StoredChange) -> Result<(), E>,
@@ -192,7 +189,6 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
     }
 
     /// The members of the cluster that has saved it.
-    #[doc(hidden)]
     pub fn members(&self) -> Result<Membership, String> {
         // etcd's snapshot may still have an outdated copy of BeachDB's bucket. That copy is only
         // useful if etcdutl has replaced the members with a single one.

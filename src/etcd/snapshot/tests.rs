@@ -3,12 +3,13 @@
 use crate::deflection::Retry;
 use crate::memory::NodeMemory;
 use crate::route::{Method, Opening};
-use crate::{Backend, CallId, Calls, Code, Codec, NodeView, Output, Status};
+use crate::testing::FakeNode;
+use crate::{CallId, Calls, Code, Codec, NodeView, Output, Status};
 use beachdb_base::change::Changes;
 use beachdb_base::txn::{Entry, OpResult, TxnResult};
 use beachdb_base::{LeaseId, Nanos, SequenceNumber};
-use beachdb_proto::internal::{Description, MemberList, Reply, UserList};
-use beachdb_proto::{LeaseReply, Request, Response};
+use beachdb_proto::{Command, LeaseReply, Operation, Response, Subject, WatchCommand};
+use beachdb_proto::{Description, MemberList, Reply, UserList};
 
 const MEMORY_BYTES: usize = 64 << 20;
 const VALUE_BYTES: usize = 1 << 20;
@@ -20,27 +21,23 @@ struct Node {
     reads: usize,
 }
 
-impl Backend for Node {
-    fn view(&self) -> NodeView {
-        NodeView { max_held_bytes: MEMORY_BYTES / 2, max_txn_ops: 1, ..NodeView::default() }
-    }
-
-    fn request(&mut self, id: u64, request: Request<'_>, _: Nanos, _: usize) {
-        let reply = match request {
-            Request::Users => {
+impl Node {
+    fn answer(&mut self, command: Command<'_>) {
+        let reply = match command.operation {
+            Operation::Describe(Subject::Users) => {
                 let list = UserList { required: false, users: Vec::new(), roles: [].into() };
                 Reply::Described(Box::new(Description::Users(list)))
             }
-            Request::Members => {
+            Operation::Describe(Subject::Members) => {
                 let list =
                     MemberList { members: Vec::new(), roster: Vec::new(), is_committed: true };
                 Reply::Described(Box::new(Description::Members(list)))
             }
-            Request::Watch { from, .. } => {
+            Operation::Watch(WatchCommand { from, .. }) => {
                 let changes = Changes { changes: Vec::new(), through: from };
                 Response::Changes { floor: from, changes }.into()
             }
-            Request::Lease(_) => Response::Leases(LeaseReply::default()).into(),
+            Operation::Lease(_) => Response::Leases(LeaseReply::default()).into(),
             _ => {
                 self.reads += 1;
                 let seq = SequenceNumber(2);
@@ -56,12 +53,8 @@ impl Backend for Node {
                 Response::Txn(TxnResult { seq, succeeded: true, ops }).into()
             }
         };
-        self.replies.push((id, reply));
+        self.replies.push((command.id, reply));
     }
-
-    fn end_wait(&mut self, _: u64) {}
-
-    fn include_previous(&mut self, _: u64) {}
 }
 
 struct StalledDownload {
@@ -97,7 +90,13 @@ impl StalledDownload {
         self.calls.set_memory(Some(NodeMemory { limit: MEMORY_BYTES, others, unsent: 0 }));
         self.calls.tick();
         while self.calls.is_runnable() {
-            self.calls.run(Nanos::from_millis(second * 1_000), &mut node);
+            let view = NodeView {
+                max_held_bytes: MEMORY_BYTES / 2,
+                max_txn_ops: 1,
+                ..NodeView::default()
+            };
+            let mut port = FakeNode::new(view, |command| node.answer(command));
+            self.calls.poll(Nanos::from_millis(second * 1_000), &mut port);
             node.replies.drain(..).for_each(|(id, reply)| self.calls.deliver(id, reply));
         }
         node.reads

@@ -28,6 +28,7 @@ use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_raft::LogStore;
 
 /// The shortest time between two warnings.
 const WARNING_NS: u64 = 60_000_000_000;

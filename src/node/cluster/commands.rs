@@ -5,8 +5,8 @@ use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::requests::admission::{BusyReason, Ticket, access};
 use crate::requests::context::Context;
 use crate::requests::{Requests, barrier};
-use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
+use beachdb_proto::{Refusal, Reply};
 
 /// Refuses a command unless this node leads, and can judge the rights of its sender.
 pub(super) fn check_leader(cx: &mut Context, requests: &Requests) -> Result<(), Refusal> {

@@ -16,7 +16,7 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, ReplicaId, SequenceNumber};
 use beachdb_env::Completion;
-use beachdb_proto::internal::{Digest, Mark};
+use beachdb_proto::{Digest, Mark};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ pub(crate) struct Comparison {
 }
 
 /// The field `replicas` of STATUS.
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize)]
 pub struct ReplicasStatus {
     /// The members whose replica differs from this one.
     pub differs_from: Vec<u64>,

@@ -368,7 +368,7 @@ fn send_begin(cx: &mut Context, to: ReplicaId) {
         || cx.replica.raft().membership().replica(to).is_some();
     let first = first_members(&cx.replica).filter(|members| belongs && members.is_voter(to));
     if let Some(members) = first.cloned() {
-        cx.out.push(Action::Begin { to, cluster: cx.replica.cluster_uid(), members }.into());
+        cx.out.push(Action::Begin { to, cluster: cx.replica.cluster_uid(), members });
     }
 }
 

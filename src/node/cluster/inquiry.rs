@@ -27,7 +27,7 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{ClusterUid, Member, Nanos, NodeId};
 use beachdb_env::{Completion, IoResult};
-use beachdb_proto::internal::{Asker, Survey, SurveyReply};
+use beachdb_proto::{Asker, Survey, SurveyReply};
 use serde::{Deserialize, Serialize};
 
 /// The token of an inquiry's handshakes. Those of other probes begin at 1.
@@ -170,7 +170,7 @@ impl Inquiry {
         self.asked_at = Some(cx.now);
         self.unanswered = self.old.absent.len();
         for (node, address) in self.old.absent.iter().cloned() {
-            cx.out.push(Action::Introduce { token: TOKEN, node: NodeId(node), address }.into());
+            cx.out.push(Action::Introduce { token: TOKEN, node: NodeId(node), address });
         }
     }
 

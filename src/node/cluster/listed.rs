@@ -8,7 +8,7 @@ use crate::Action;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{ClusterUid, Nanos, NodeId};
-use beachdb_proto::internal::SurveyReply;
+use beachdb_proto::SurveyReply;
 use std::collections::BTreeMap;
 
 /// The token of these surveys. No other probe has it.
@@ -55,7 +55,7 @@ impl Feature for Listed {
         }
         self.next_round = cx.now.plus(REPEAT_NS);
         for address in self.clusters.keys().cloned() {
-            cx.out.push(Action::Introduce { token: TOKEN, node: NodeId::ZERO, address }.into());
+            cx.out.push(Action::Introduce { token: TOKEN, node: NodeId::ZERO, address });
         }
     }
 }

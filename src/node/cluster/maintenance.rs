@@ -42,7 +42,7 @@ use beachdb_engine::checkpoint::{
 use beachdb_engine::{Scrub, ScrubReport};
 use beachdb_env::{Completion, JobId, Lane, RESERVE_FILE_NAME};
 use beachdb_proto as proto;
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_proto::{ErrorCode, Response};
 use serde::Serialize;
 use std::path::{Component, Path, PathBuf};

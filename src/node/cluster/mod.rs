@@ -18,7 +18,7 @@ use beachdb_base::query::Query;
 use beachdb_base::region::{KeysChange, Region};
 use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_env::Completion;
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_proto::{AdminRequest, RegionRequest};
 use beachdb_raft::Change;
 use beachdb_raft::message::Proposal;

@@ -15,7 +15,7 @@ use beachdb_base::Nanos;
 use beachdb_base::query::Query;
 use beachdb_base::usage::UsageCursor;
 use beachdb_env::{Completion, JobId, Lane};
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode};
 use std::collections::BTreeMap;
 

@@ -7,7 +7,6 @@
 
 use super::commands::{self, busy};
 use super::split::refusal;
-use crate::internal::Output;
 use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::replica::jobs::JobOwner;
 use crate::requests::admission::{Arrival, Ticket};
@@ -17,7 +16,7 @@ use crate::{Action, FatalError, Identity};
 use beachdb_base::RegionId;
 use beachdb_base::hash::key_hash;
 use beachdb_env::{Completion, Lane};
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 
 /// The output of a job: what the driver has to do next.
 type Hosted = Result<Option<Action>, HomeError>;
@@ -136,7 +135,7 @@ impl Feature for Hosting {
         let ticket: Ticket = self.waiting.take().expect("an operator waits for the job");
         let answer = match *done.output.downcast::<Hosted>().expect("the output of hosting") {
             Ok(next) => {
-                cx.out.extend(next.map(Output::Other));
+                cx.out.extend(next);
                 commands::done(cx)
             }
             Err(error) if error.is_fatal() => {

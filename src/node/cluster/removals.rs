@@ -22,7 +22,7 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
 use beachdb_env::Completion;
-use beachdb_proto::internal::{FEATURE_NOTICES, Notice};
+use beachdb_proto::{FEATURE_NOTICES, Notice};
 use beachdb_raft::Raft;
 use former_members::FormerMembers;
 use std::collections::BTreeMap;

@@ -18,7 +18,7 @@ const MEMORY_NS: u64 = 35_000_000_000;
 pub(crate) struct Rivals(BTreeMap<String, (ClusterUid, Nanos)>);
 
 /// A rival in STATUS.
-#[derive(Debug, serde::Serialize)]
+#[derive(Clone, PartialEq, Debug, serde::Serialize)]
 pub struct RivalStatus {
     /// Where its peers reach it.
     pub peer_address: String,

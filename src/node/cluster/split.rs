@@ -43,9 +43,10 @@ use beachdb_base::{
     Term,
 };
 use beachdb_env::{Completion, IoResult, JobId, Lane};
-use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
+use beachdb_proto::{Refusal, Reply};
 use beachdb_raft as raft;
+use beachdb_raft::LogView;
 
 /// A refusal shows at most this many bytes of a key, so that their escapes fit into an error
 /// message.

@@ -16,7 +16,7 @@ use crate::replica::descent::{self, Kinship};
 use crate::replica::{Phase, Replica};
 use crate::requests::context::Context;
 use beachdb_base::{ClusterUid, Member, NodeId, ReplicaId};
-use beachdb_proto::internal::{Asker, Survey, SurveyReply};
+use beachdb_proto::{Asker, Survey, SurveyReply};
 
 /// How the cluster of this node relates to the data of the node that asks.
 #[derive(Clone, Copy, PartialEq, Eq)]

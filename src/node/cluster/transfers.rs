@@ -16,7 +16,7 @@ use crate::requests::feature::Feature;
 use crate::requests::leadership::next_successor;
 use crate::requests::writes::propose_refused;
 use beachdb_base::{Nanos, NodeId, Term};
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode};
 use beachdb_raft::{self as raft};
 

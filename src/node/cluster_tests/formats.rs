@@ -1,7 +1,7 @@
 //! Which format a node chooses for its sstables.
 
 use super::*;
-use crate::testing::internal::Host;
+use crate::testing::Host;
 use crate::types::{FEATURE_DENSE_TABLES, FEATURE_TIMELINE, FEATURES, LOG_FEATURES, RULE_FEATURES};
 use beachdb_env::OpenMode;
 use beachdb_env::sim::SimClock;
@@ -13,8 +13,7 @@ fn next_format(cluster: &mut Cluster, node: u64) -> u8 {
 
 /// Fills several memtables, and returns the newest sstable.
 fn next_sstable(cluster: &mut Cluster, node: u64) -> Table {
-    let newest =
-        |cluster: &Cluster| cluster.node(node).machine().engine().table_numbers().into_iter().max();
+    let newest = |cluster: &Cluster| cluster.node(node).engine().table_numbers().into_iter().max();
     let before = newest(cluster);
     for _ in 0..100 {
         cluster.put(node, "key", &"v".repeat(1_000));
@@ -47,7 +46,7 @@ fn default_compression_waits_for_dense_tables() {
     let new = (Cluster::with_leader(1, only_flushes), Compression::Lz4);
     let upgraded = (Cluster::upgraded(3, only_flushes), Compression::None);
     for ((mut cluster, leader), expected) in [new, upgraded] {
-        cluster.driver(leader).node.compress_dense_tables();
+        cluster.driver(leader).node.machine_mut().compress_dense_tables();
         assert_eq!(next_sstable(&mut cluster, leader).compression(), expected);
     }
 }

@@ -1,9 +1,9 @@
 //! [`Cluster`]: a [`SimCluster`] with a client, disk faults, and a network that delivers at once,
 //! loses every n-th message, or cuts links.
 
-use crate::internal::OutgoingPulse;
+use crate::OutgoingPulse;
 use crate::test_requests::{delete_batch, get_request, put_batch, value_of, write_request};
-use crate::testing::internal::{Links, SimCluster, newest_leader};
+use crate::testing::{Links, SimCluster, newest_leader};
 use crate::{
     Admin, Bootstrap, Event, NewCluster, NodeConfig, OpenError, Origin, PeerFacts, RecoverError,
     Recovery, RecoveryPlan,
@@ -136,6 +136,7 @@ impl Cluster {
             bootstrap,
             segment_bytes: 1 << 20,
             reserve_bytes: 0,
+            max_tombstones: 1,
             ..NodeConfig::new("data", "beach", NodeId(node), incarnation(node, life))
         };
         (self.change)(&mut config);
@@ -151,7 +152,6 @@ impl Cluster {
     fn open(&mut self, node: u64) {
         self.config(node).seed = self.now().0 + node + (self.seed << 40);
         self.start(node).unwrap_or_else(|e| panic!("node {node} does not open: {e}"));
-        self.driver(node).node.limit_tombstones(1);
     }
 
     /// A node learns who is at the other end of a link, and what its software can do.
@@ -587,7 +587,7 @@ impl Cluster {
         let seqs: BTreeSet<_> = self.running().iter().map(|n| self.node(*n).last_seq()).collect();
         assert_eq!(seqs.len(), 1, "sequence numbers {seqs:?}");
         let rows = |c: &Self, n: u64| {
-            use crate::{SliceRange, StateMachine};
+            use crate::SliceRange;
             let node = c.node(n);
             let range = SliceRange {
                 start: b"",

@@ -1,18 +1,18 @@
 //! Which nodes send their clients away, and where the leadership moves.
 
 use super::*;
-use crate::internal::TcpQuality;
+use crate::TcpQuality;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_env::Lane;
-use beachdb_proto::internal::{Command, Operation};
+use beachdb_proto::{Command, Operation};
 use beachdb_raft::message::Body;
 
 impl Cluster {
     /// A cluster whose nodes exchange pulses, and its leader.
     fn watched(nodes: u64, moves_leader: bool) -> (Self, u64) {
         let (mut cluster, leader) = Self::with_leader(nodes, |_| {});
-        (1..=nodes).for_each(|node| cluster.driver(node).node.watch_health(moves_leader));
+        (1..=nodes).for_each(|node| cluster.driver(node).node.router.health.turn_on(moves_leader));
         cluster.pass(1_000);
         (cluster, leader)
     }
@@ -205,7 +205,7 @@ fn tie_breaker_leads_only_while_no_other_voter_can() {
     let (mut cluster, first) = Cluster::with_leader(3, |config| {
         config.raft.election_timeout_ns *= if config.node_id == NodeId(1) { 5 } else { 1 };
     });
-    (1..=3).for_each(|node| cluster.driver(node).node.watch_health(true));
+    (1..=3).for_each(|node| cluster.driver(node).node.router.health.turn_on(true));
     cluster.pass(2_000);
     let second = 5 - first;
     cluster.admin(first, Admin::Transfer(None)).unwrap();

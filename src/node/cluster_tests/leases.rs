@@ -297,7 +297,7 @@ impl Cluster {
         self.driver(node).node.machine_mut().freeze();
         self.settle();
         let lookups = |cluster: &Self| {
-            let lookups = cluster.node(node).machine().engine().stats().lookups;
+            let lookups = cluster.node(node).engine().stats().lookups;
             lookups.found + lookups.missing
         };
         let before = lookups(self);
@@ -575,7 +575,7 @@ fn lease_loses_the_keys_of_a_large_delete() {
     let all = TxnOp::DeleteEach { start: b"k".to_vec(), end: b"l".to_vec() };
     let result = cluster.large_txn(alone, &then(vec![all])).unwrap();
     assert_eq!(result.ops, [OpResult::Deleted { count: full as u64 + 1 }]);
-    assert_eq!(crate::StateMachine::range_deletes(cluster.node(alone).machine()), 1);
+    assert_eq!(cluster.node(alone).machine().range_deletes(), 1);
     assert_eq!(cluster.lease_keys(alone, id), Ok(Vec::new()));
     cluster.txn(alone, &then(vec![leased("k", id)])).unwrap();
     assert_eq!(cluster.lease_keys(alone, id), Ok(vec!["k".to_owned()]));

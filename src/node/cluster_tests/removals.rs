@@ -2,7 +2,7 @@
 
 use super::*;
 use beachdb_env::sim::SimDisk;
-use beachdb_proto::internal::FEATURE_NOTICES;
+use beachdb_proto::FEATURE_NOTICES;
 use beachdb_raft::message::{Append, Body, Message, Proposal};
 
 fn grow(cluster: &mut Cluster, leader: u64, node: u64, life: u64) {
@@ -19,7 +19,7 @@ fn shake_hands(cluster: &mut Cluster, features: u64) {
     for node in cluster.running() {
         for other in cluster.others(node) {
             // The links of this harness carry no uid.
-            let mut facts = testing::internal::handshake(cluster.node(other), NodeId(node));
+            let mut facts = testing::handshake(cluster.node(other), NodeId(node));
             facts.cluster = cluster.node(node).cluster();
             facts.features |= features;
             cluster.driver(node).event(Event::PeerUp(facts));
@@ -427,7 +427,7 @@ fn old_handshakes_do_not_remove_a_voter_that_loses_its_leader() {
     let voter = cluster.another(leader);
     cluster.put(leader, "k", "v");
     for other in cluster.others(voter) {
-        let mut facts = testing::internal::handshake(cluster.node(other), NodeId(voter));
+        let mut facts = testing::handshake(cluster.node(other), NodeId(voter));
         facts.known += 1;
         cluster.driver(voter).event(Event::PeerUp(facts));
     }

@@ -1,7 +1,7 @@
 //! A leader with much space, and followers with little.
 
 use super::*;
-use beachdb_proto::internal::{Pulse, Room};
+use beachdb_proto::{Pulse, Room};
 
 const MIB: u64 = 1 << 20;
 
@@ -12,7 +12,7 @@ fn with_reserve_of_8_mib() -> (Cluster, u64, [u64; 2]) {
         config.segment_bytes = MIB;
         config.reserve_bytes = 8 * MIB;
     });
-    (1..=3).for_each(|node| cluster.driver(node).node.watch_health(false));
+    (1..=3).for_each(|node| cluster.driver(node).node.router.health.turn_on(false));
     cluster.put(leader, "first", "1");
     cluster.pass(2_000);
     let followers = cluster.others(leader).try_into().expect("three nodes");

@@ -4,7 +4,7 @@
 use super::*;
 use crate::testing::txn_model::{Keys, TxnModel, TxnSource};
 use crate::types::FEATURE_LARGE_TXNS;
-use crate::{FEATURE_LEASES, FEATURE_TXNS, LOG_FEATURES, SliceRange, StateMachine};
+use crate::{FEATURE_LEASES, FEATURE_TXNS, LOG_FEATURES, SliceRange};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::KeysChange;
 use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};

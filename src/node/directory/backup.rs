@@ -53,19 +53,9 @@ impl BackupFile {
 
     /// Creates a data directory with all regions. `random` supplies the incarnation and the uid of
     /// each further region. Blocks. After an error, nothing is left.
+    ///
+    /// If the keys are rewound, `choice` gets their revision.
     pub fn restore(
-        &self,
-        env: &Env,
-        plan: &RestorePlan,
-        options: &RestoreOptions,
-        random: &mut dyn Random,
-    ) -> Result<(), RestoreError> {
-        self.restore_at(env, plan, options, random, &mut None)
-    }
-
-    /// Restores the backup. If the keys are rewound, `choice` gets their revision.
-    #[doc(hidden)]
-    pub fn restore_at(
         &self,
         env: &Env,
         plan: &RestorePlan,

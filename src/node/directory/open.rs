@@ -27,17 +27,16 @@
 use super::jump;
 use super::seed::Seed;
 use super::target::initial_voter;
-use crate::StateMachine;
 use crate::cluster::inquiry::Inquiry;
 use crate::cluster::tokens::MixedTokens;
 use crate::cluster::{formation, readiness};
 use crate::identity;
 use crate::identity::{IdentityFile, Origin};
 use crate::node::Node;
+use crate::replica::Parts;
 use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries};
-use crate::{
-    Bootstrap, EngineMachine, Identity, IdentityError, NodeConfig, Parts, Replicated, RowError,
-};
+use crate::replica::machine::Capacity;
+use crate::{Bootstrap, EngineMachine, Identity, IdentityError, NodeConfig, Replicated, RowError};
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, Term};
 use beachdb_engine::{Engine, EngineError, EngineOptions};
@@ -329,9 +328,9 @@ fn has_log(env: &Env, dir: &Path) -> Result<bool, IoError> {
     Ok(env.disk.exists(dir)? && env.disk.list(dir)?.iter().any(|file| is_segment(&file.name)))
 }
 
-impl Node<RaftLog, EngineMachine> {
+impl Node {
     /// Opens and recovers the data directory, or initializes it if it is empty. Blocks on the disk,
-    /// for a time that is at most proportional to the unflushed part of the log. [`Node::step`]
+    /// for a time that is at most proportional to the unflushed part of the log. The first turn
     /// applies that part later.
     pub fn open(config: NodeConfig, env: Env) -> Result<Self, OpenError> {
         let dir = config.dir.clone();
@@ -446,12 +445,12 @@ impl Node<RaftLog, EngineMachine> {
             memberships,
             users_changed,
             cluster,
-            machine,
+            machine: Box::new(machine),
             replicated,
             lock: Some(lock),
             recovery: lines,
         };
-        let mut node = Self::on_engine(config, env, parts);
+        let mut node = Self::from_parts(config, env, parts);
         let members_at =
             node.router.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
         node.router.cx.replica.lifecycle_mut().resume(origin, left, members_at);

@@ -214,7 +214,6 @@ pub struct RecoveryPlan {
 
 impl RecoveryPlan {
     /// The members of the old cluster, including this node.
-    #[doc(hidden)]
     pub fn old_members(&self) -> impl Iterator<Item = ReplicaId> {
         self.others.members().map(|member| member.replica).chain([self.before])
     }
@@ -371,28 +370,24 @@ impl Recovery {
     }
 
     /// Whether the log was cut short. The recovery gives up the writes that it has lost.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_log_cut(&self) -> bool {
         self.is_cut
     }
 
     /// For tests that change [`NodeConfig::max_sessions`](crate::NodeConfig::max_sessions).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_max_sessions(self, max_sessions: usize) -> Self {
         Self { max_sessions, ..self }
     }
 
     /// Skips this many revisions, instead of a jump to the revision clock.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_fixed_jump(self, fixed_jump: Option<u64>) -> Self {
         Self { fixed_jump, ..self }
     }
 
     /// Marks the uid of the new cluster, so that the old members recognize its descent.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_descent(mut self) -> Self {
         if !self.logged {

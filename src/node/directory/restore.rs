@@ -148,12 +148,10 @@ pub struct RestoreOptions {
     /// No sequence numbers are skipped. Only an [import](super::import::import) supports this.
     pub keeps_revision: bool,
     /// A snapshot of etcd needs no checksum.
-    #[doc(hidden)]
     pub skips_hash_check: bool,
     /// This many further sequence numbers are skipped.
     pub bump_revision: u64,
     /// This many sequence numbers are skipped, instead of a jump to the revision clock.
-    #[doc(hidden)]
     pub revision_jump: Option<u64>,
     /// The node adds these nodes when they respond at their peer addresses, and promotes them.
     pub planned_voters: Vec<(NodeId, String)>,
@@ -213,24 +211,12 @@ pub struct Restored {
 
 /// Creates a data directory from a checkpoint, for a new cluster of one. Blocks.
 ///
+/// If the keys are rewound, `choice` gets their revision.
+///
 /// # Errors
 /// Either nothing was changed, or the target contains an incomplete restore. No node starts from
 /// it, and the next run starts over.
-pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> {
-    restore_checkpoint(env, plan, &RestoreOptions::default())
-}
-
-/// The same as [`restore`], with options.
-pub fn restore_checkpoint(
-    env: &Env,
-    plan: &RestorePlan,
-    options: &RestoreOptions,
-) -> Result<Restored, RestoreError> {
-    restore_checkpoint_at(env, plan, options, &mut None)
-}
-
-/// Restores a checkpoint. If the keys are rewound, `choice` gets their revision.
-pub fn restore_checkpoint_at(
+pub fn restore(
     env: &Env,
     plan: &RestorePlan,
     options: &RestoreOptions,
@@ -287,7 +273,8 @@ fn check_unwritten(env: &Env, dir: &Path, applied: LogIndex) -> Result<(), Resto
         return Ok(());
     }
     let options = wal::Options::new(LogKind::Wal, log);
-    let found = wal::internal::read_from(&env.disk, &options, applied.next().0, &mut |_| Ok(()))?;
+    let options = wal::Options { needed_from: applied.next().0, ..options };
+    let found = wal::read(&env.disk, &options, &mut |_| Ok(()))?;
     if found.next_index > applied.next().0 {
         return Err(RestoreError::Written { dir: dir.to_path_buf() });
     }

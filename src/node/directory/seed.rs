@@ -19,14 +19,14 @@ use super::target::{initial_voter, remove_tree};
 use crate::identity::{self, CHOSEN_SEED_DIR, IdentityFile, NAME, PARTS, SEED_DIR};
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries, empty};
-use crate::{EngineMachine, Identity, IdentityError, Node, OpenError};
+use crate::{Identity, IdentityError, Node, OpenError};
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::address::Address;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{LogIndex, Member, MemberRole, Nanos, NodeId, Term};
 use beachdb_env::{Disk, Env, IoResult, LockGuard, OpenMode};
-use beachdb_proto::internal::{Founding, Survey};
+use beachdb_proto::{Founding, Survey};
 use beachdb_raft::LogStore;
 use beachdb_raft_log::{LogImage, RaftLog};
 use bytes::Bytes;
@@ -163,8 +163,7 @@ fn copy(disk: &dyn Disk, from: &Path, to: &Path, len: u64) -> IoResult<()> {
     to.sync_data()
 }
 
-#[doc(hidden)]
-impl Node<RaftLog, EngineMachine> {
+impl Node {
     /// Reports that the directory has a seed whose data has this hash. Call it before the first
     /// step. Blocks.
     pub fn set_seed_hash(&mut self, hash: u64) {

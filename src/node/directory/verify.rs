@@ -119,8 +119,7 @@ fn verify_one(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), VerifyErr
             LogKind::RaftLog => LogImage::needed_from(disk, &log).ok(),
             _ => first_unflushed(disk, &dir.join(ENGINE_DIR)),
         };
-        let check =
-            LogCheck::starting_at(Arc::clone(&env.disk), kind, log, needed_from.unwrap_or(0));
+        let check = LogCheck::new(Arc::clone(&env.disk), kind, log, needed_from.unwrap_or(0));
         let found = match check {
             Ok(check) => check_log(check, &mut report),
             Err(e) => vec![e.to_string()],

@@ -6,8 +6,8 @@ use crate::cluster;
 use crate::replica::Phase;
 use crate::requests::admission::{Arrival, access, hello, regions};
 use crate::requests::{barrier, leadership};
-use beachdb_proto::internal::{Command, Operation, Refusal, Reply};
 use beachdb_proto::{AdminRequest, Effect, ErrorCode, Opcode, Response};
+use beachdb_proto::{Command, Operation, Refusal, Reply};
 
 /// The caller replies with the refusal. Without one, the command is answered or admitted.
 #[inline]

@@ -3,7 +3,7 @@
 use crate::replica::Replica;
 use crate::replica::rows::roster::Pending;
 use beachdb_base::Member;
-use beachdb_proto::internal::{Description, MemberList, RosterLine, Subject, Summary};
+use beachdb_proto::{Description, MemberList, RosterLine, Subject, Summary};
 
 pub(super) fn of(replica: &Replica, subject: Subject) -> Description {
     match subject {

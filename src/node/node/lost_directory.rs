@@ -2,13 +2,12 @@
 //! nodes, and serves the reads that it can. See [`data_dir`](crate::replica::disk::data_dir).
 
 use super::router::Router;
-use crate::internal::Output;
 use crate::replica::Phase;
 use crate::requests::admission::Arrival;
 use crate::{Action, Event};
 use beachdb_base::Nanos;
 use beachdb_proto::Opcode;
-use beachdb_proto::internal::{Command, Operation};
+use beachdb_proto::{Command, Operation};
 use beachdb_raft::{self as raft};
 
 /// The timers that still run while the directory is in doubt.
@@ -30,8 +29,8 @@ pub(super) fn end_event(node: &mut Router, first: usize) {
 
     // Other nodes must not rely on this one. So only a leader that hands over sends messages.
     let leads = cx.replica.space.data_dir.hands_over() && cx.replica.leads();
-    let is_promise = |output: &mut Output| match output {
-        Output::Other(Action::Send(message)) => !(leads && message.body.is_from_leader()),
+    let is_promise = |output: &mut Action| match output {
+        Action::Send(message) => !(leads && message.body.is_from_leader()),
         _ => false,
     };
     cx.out.extract_if(first.., is_promise).for_each(drop);
@@ -39,16 +38,15 @@ pub(super) fn end_event(node: &mut Router, first: usize) {
     let phase = cx.replica.phase();
     if let Some(fatal) = cx.replica.space.data_dir.take_fatal(cx.now, phase) {
         cx.replica.set_phase(Phase::Stopped);
-        cx.out.push(Action::Fatal(fatal).into());
+        cx.out.push(Action::Fatal(fatal));
     }
 }
 
 /// Handles one event in place of the usual steps.
-pub(super) fn route(node: &mut Router, event: Event<'_>) {
+pub(super) fn route(node: &mut Router, event: Event) {
     let Router { cx, requests, .. } = node;
     let hands_over = cx.replica.space.data_dir.hands_over();
     match event {
-        Event::Request { .. } => unreachable!("a request is submitted as a command"),
         Event::Admin { origin, deadline, .. } => {
             let arrival = Arrival::of_command(cx.now, origin, deadline);
             cx.reply_unadmitted(&arrival, cx.refuse_in_doubt(Opcode::Admin));

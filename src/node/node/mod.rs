@@ -1,14 +1,15 @@
-//! [`Node`]: what a driver may call. The [`Router`](router::Router) behind it does the work.
+//! [`Node`]: what a driver may call. The [`Router`] behind it does the work.
 
-use crate::StateMachine;
+use crate::EngineMachine;
 use crate::cluster::claims;
-use crate::cluster::listed::{self, Listed};
+use crate::cluster::listed::{self};
 use crate::cluster::{Cluster, formation, inquiry, survey};
 use crate::identity::{Claim, IdentityFile};
-use crate::internal::{MembersStamp, OutgoingPulse, Output, ProbeKind, TcpQuality};
+use crate::replica::Parts;
 use crate::replica::Phase;
 use crate::replica::handshake::{self, Call, Receiver, Remarks};
 use crate::replica::lifecycle::Cause;
+use crate::replica::machine::Machine;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::UserId;
@@ -16,41 +17,49 @@ use crate::requests::context::Context;
 use crate::requests::leadership;
 use crate::types::Event;
 use crate::types::FEATURE_LOGIN_TOKENS;
+use crate::{Action, MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};
 use crate::{
     CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus, Neighbors,
     NodeConfig, RegionVersion, Stats, Status, Tuning,
 };
 use crate::{IdentityError, NodeState};
-use beachdb_base::access::{Account, AccountKey, RosterChange, Verifier};
+use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::trace::StageStats;
 use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
 };
+use beachdb_engine::Engine;
+use beachdb_env::Env;
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Command, Notice, Pulse, Refusal, Survey, SurveyReply};
+use beachdb_proto::{Command, Notice, Pulse, Refusal, Survey, SurveyReply};
 use beachdb_raft::{LogStore, Raft, Role};
+use beachdb_raft_log::RaftLog;
+use router::Router;
+use std::any::Any;
 
 mod commands;
 mod describe;
 mod lost_directory;
 mod report;
 pub(crate) mod router;
-mod shell;
-
-pub use shell::{Node, Parts};
 
 /// With at most this many requests in the queue, the event loop polls for a short time for the
 /// completion of their log group. With more, it sleeps.
 const FEW_REQUESTS: u64 = 4;
 
+/// A replica, and the features that serve its clients and operators.
+pub struct Node {
+    pub(crate) router: Router,
+}
+
 /// Events.
-impl<L: LogStore, S: StateMachine> Node<L, S> {
-    /// Makes large transactions use range deletes above this number of keys, so that tests reach
-    /// them with little data. Call it before the first step, with the same number on every node.
-    pub const fn limit_tombstones(&mut self, most: usize) {
-        self.router.cx.replica.limit_tombstones(most);
+impl Node {
+    /// A follower, which campaigns at its first step if it is the only voter. It replays its log as
+    /// far as it knows what is committed.
+    pub(crate) fn from_parts(config: NodeConfig, env: Env, parts: Parts) -> Self {
+        Self { router: Router::new(config, env, parts) }
     }
 
     /// Reports that the process of `peer` has died: its connections have ended, and a new one was
@@ -58,13 +67,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// wrong report is safe.
     pub fn peer_died(&mut self, now: Nanos, peer: ReplicaId) {
         self.router.cx.replica.peer_died(now, peer);
-    }
-
-    /// Makes a blank node wait this long before it forms a cluster from
-    /// [`Bootstrap::Initial`](crate::Bootstrap::Initial). The members of an existing cluster must
-    /// dial it within this time. Call it before the first step.
-    pub const fn listen_for_claims(&mut self, ns: u64) {
-        self.router.cluster.formation.listen_for(ns);
     }
 
     /// Whether a call to `node` at `address` is a claim: this cluster has that member there. The
@@ -76,13 +78,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     /// Reports that the cluster `by`, which has this cluster's name, has called this node as its
     /// `member`. A claim counts even if the driver refuses the connection.
-    pub fn claimed(&mut self, now: Nanos, member: NodeId, by: ClusterUid) {
-        self.claimed_from(now, "", by, member, false);
-    }
-
-    /// The same with the caller's peer address. The claim `is_named` if it has this node's name.
-    #[doc(hidden)]
-    pub fn claimed_from(
+    ///
+    /// The caller has this peer `address`. The claim `is_named` if it has this node's name.
+    pub fn claimed(
         &mut self,
         now: Nanos,
         address: &str,
@@ -96,13 +94,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// Reports that the node has accepted a peer, and whether its token differs.
-    #[doc(hidden)]
     pub fn compared_tokens(&mut self, node: NodeId, differs: bool) {
         self.router.cluster.mixed_tokens.compared(&mut self.router.cx.replica, node, differs);
     }
 
     /// What this node adds to its HELLO for the member `to`.
-    #[doc(hidden)]
     #[must_use]
     pub fn remarks(&self, to: NodeId) -> Remarks {
         let replica = &self.router.cx.replica;
@@ -116,21 +112,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     /// Reports that a member has refused a HELLO as [outdated](handshake::OUTDATED). `alone_since`
     /// is the remark in that HELLO.
-    #[doc(hidden)]
     pub fn refused_as_outdated(&mut self, now: Nanos, alone_since: LogIndex) {
         self.router.cx.now = now;
         claims::outdated(&mut self.router.cx, alone_since);
     }
 
-    /// Sets the peer addresses of the other nodes in `--initial-cluster`. While the node is blank,
-    /// it asks them for their cluster. Call it before the first step.
-    #[doc(hidden)]
-    pub fn set_listed(&mut self, addresses: &[String]) {
-        self.router.cluster.listed = Listed::new(addresses);
-    }
-
     /// Why the node has asked for this [`Action::Introduce`](crate::Action::Introduce).
-    #[doc(hidden)]
     #[must_use]
     pub fn probe_kind(&self, token: u64, address: &str) -> ProbeKind {
         let mut awaited = self.router.cx.replica.rows().roster().awaited();
@@ -146,21 +133,18 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// Whether this newly restored node still looks for a rival.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_inquiring(&self) -> bool {
         self.router.cx.replica.lifecycle().is_inquiring()
     }
 
     /// The same, or it has found none, and is about to serve.
-    #[doc(hidden)]
     #[must_use]
     pub const fn awaits_inquiry(&self) -> bool {
         self.router.cx.replica.lifecycle().awaits_inquiry()
     }
 
     /// The state on which the reply to HELLO depends.
-    #[doc(hidden)]
     #[must_use]
     pub fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver {
         let replica = &self.router.cx.replica;
@@ -195,14 +179,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// Reports that a rival has refused an invitation. Call it before the end of that probe.
-    #[doc(hidden)]
     pub fn found_listed_rival(&mut self, now: Nanos, address: String) {
         self.router.cx.replica.lifecycle_mut().found_listed_rival(now, address);
     }
 
     /// Takes the reply to a [survey](ProbeKind::Survey) of the node `asked` at an address. Call it
     /// before the end of the probe with this `token`.
-    #[doc(hidden)]
     pub fn surveyed(&mut self, now: Nanos, token: u64, asked: (NodeId, &str), reply: &SurveyReply) {
         self.router.cx.now = now;
         let Cluster { inquiry, listed, rivals, .. } = &mut self.router.cluster;
@@ -214,7 +196,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// The number of nodes of other clusters that clients may take for this one.
-    #[doc(hidden)]
     #[must_use]
     pub fn rival_count(&self, now: Nanos) -> usize {
         self.router.cluster.rivals.status(now).len()
@@ -222,7 +203,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     /// The members whose replica differs from that of a majority. If no majority is known, these
     /// are the members that differ from this node.
-    #[doc(hidden)]
     #[must_use]
     pub fn differing_members(&self) -> Vec<u64> {
         let status = self.router.cluster.comparison.status(&self.router.cx.replica);
@@ -230,7 +210,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// Whether the driver must now choose that seed.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_seed_due(&self) -> bool {
         self.router.cluster.formation.is_seed_due(&self.router.cx)
@@ -238,14 +217,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     /// The reply to SURVEY, without the driver's settings. The asker `has_other_token` if both
     /// nodes have one, and these differ.
-    #[doc(hidden)]
     pub fn survey(&mut self, now: Nanos, question: &Survey, has_other_token: bool) -> SurveyReply {
         self.router.cx.now = now;
         survey::answer(&mut self.router.cx, &mut self.router.cluster, question, has_other_token)
     }
 
     /// The advice for a node that requires logins, although no admin can log in.
-    #[doc(hidden)]
     #[must_use]
     pub fn lockout_advice(&self, accepts_certificates: bool) -> Option<&'static str> {
         access::lockout_advice(&self.router.cx.replica, accepts_certificates)
@@ -256,7 +233,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     ///
     /// # Panics
     /// If the node is not blank.
-    #[doc(hidden)]
     pub fn renumber(&mut self, node_id: NodeId) -> Result<(), IdentityError> {
         assert!(self.is_blank(), "other nodes rely on the number of a member");
         self.router.cx.replica.set_phase(Phase::Stopped);
@@ -266,14 +242,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// Handles a command of the connection `conn`, and appends what follows to `out`.
-    #[doc(hidden)]
-    pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Output>) {
+    pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Action>) {
         self.router.submit(now, conn, command, out);
     }
 
-    /// Handles any event but [`Event::Request`], and appends what follows to `out`.
-    #[doc(hidden)]
-    pub fn handle(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Output>) {
+    /// Handles any other event, and appends what follows to `out`.
+    pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
         self.router.handle(now, event, out);
     }
 
@@ -286,8 +260,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 }
 
 /// Notices of removal. A driver that announces their feature bit must carry them.
-#[doc(hidden)]
-impl<L: LogStore, S: StateMachine> Node<L, S> {
+impl Node {
     /// The notices to send after this turn, each on the link to its receiver.
     pub fn take_notices(&mut self) -> Vec<(ReplicaId, Notice)> {
         self.router.cluster.removals.take_outgoing()
@@ -315,13 +288,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 }
 
 /// Health.
-#[doc(hidden)]
-impl<L: LogStore, S: StateMachine> Node<L, S> {
-    /// Makes the node watch its health. The driver must then carry its pulses.
-    pub const fn watch_health(&mut self, moves_leader: bool) {
-        self.router.health.turn_on(moves_leader);
-    }
-
+impl Node {
     /// The pulses to send after this turn.
     pub fn take_pulses(&mut self) -> Vec<OutgoingPulse> {
         self.router.health.take_pulses()
@@ -362,7 +329,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// Whether the node hears a member with a lower number.
-    #[doc(hidden)]
     #[must_use]
     pub fn hears_lower_member(&self) -> bool {
         self.router.health.hears_lower_member(&self.router.cx)
@@ -370,7 +336,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 }
 
 /// What the driver asks and reports between events.
-impl<L: LogStore, S: StateMachine> Node<L, S> {
+impl Node {
     /// Whether the node serves reads, and serves or forwards writes. It has then applied everything
     /// that was committed when it started, and no snapshot is about to replace its state.
     #[must_use]
@@ -382,13 +348,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[must_use]
     pub fn state(&self) -> NodeState {
         self.router.cx.replica.state()
-    }
-
-    /// The document of STATUS, which has the fields of [`Status`] and the [state](Node::state).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_state(&self, status: Status) -> impl serde::Serialize + use<L, S> {
-        report::StatusDocument::new(&self.router, status)
     }
 
     /// Whether the node has not caught up with a leader since it started. If its own state serves
@@ -441,7 +400,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     /// Changes whenever [`Node::wants_links`] or [`Node::claims`] may have changed. It is `None`
     /// while the node catches up.
-    #[doc(hidden)]
     #[must_use]
     pub fn members_stamp(&self) -> Option<MembersStamp> {
         self.router.cx.replica.members_stamp()
@@ -474,7 +432,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// Checks the rights for a command that the driver answers without the node.
-    #[doc(hidden)]
     pub fn authorize(&mut self, conn: u64, command: &Command<'_>) -> Result<(), Refusal> {
         let arrival = Arrival::new(conn, self.router.cx.identify(conn, command.user), command);
         access::check(&mut self.router.cx, &arrival, command)
@@ -482,7 +439,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     /// Reports that this connection has a call of the user with this [id](Account::id). This ends
     /// the limits for clients without a login. Its commands must then name their users.
-    #[doc(hidden)]
     pub fn note_user(&mut self, conn: u64, user: u64) {
         self.router.cx.access.note_user(conn, UserId(user));
     }
@@ -556,13 +512,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
 
     /// Reports the memory of the unsent replies, in total and for each connection. A driver that
     /// calls this must do so at the end of every turn, because large reads wait for this memory.
-    #[doc(hidden)]
     pub fn report_unsent(&mut self, total: usize, of_connection: &dyn Fn(u64) -> usize) {
         self.router.cx.admission.reply_memory.report(total, of_connection);
     }
 
     /// Whether all large reads of some user have to wait for that memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks_reply_memory(&self) -> bool {
         let cx = &self.router.cx;
@@ -584,18 +538,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     pub fn tune(&mut self, now: Nanos, tuning: Tuning) {
         self.router.cx.replica.tune(now, tuning);
         self.router.cx.admission.set_memory(&tuning.request_memory);
-    }
-
-    /// Compresses new dense sstables. Every release that reads them also reads LZ4.
-    #[doc(hidden)]
-    pub fn compress_dense_tables(&mut self) {
-        self.router.cx.replica.machine_mut().compress_dense_tables();
-    }
-
-    /// Changes [`NodeConfig::change_buffer_bytes`].
-    #[doc(hidden)]
-    pub const fn set_change_buffer_bytes(&mut self, bytes: usize) {
-        self.router.cx.replica.set_change_buffer_bytes(bytes);
     }
 
     /// Changes the number of sstables that may be open at the same time.
@@ -640,19 +582,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.rows().alarms().is_raised()
     }
 
-    /// Gives this node a name, which it publishes in the roster while it is a member. The name has
-    /// 1 to 260 bytes of printable ASCII without spaces.
-    pub fn set_name(&mut self, name: String) {
-        assert!(RosterChange::is_valid_name(&name), "{name:?} is not a valid name");
-        self.router.cluster.members.announcements_mut().set_name(name);
-    }
-
-    /// Keeps the node from publishing its peer address, because the driver has only guessed it.
-    #[doc(hidden)]
-    pub const fn keep_published_address(&mut self) {
-        self.router.cluster.members.announcements_mut().keep_address();
-    }
-
     /// Takes what the driver knows about the regions of its process.
     pub fn set_neighbors(&mut self, neighbors: Neighbors) {
         self.router.cx.replica.neighbors = neighbors;
@@ -665,14 +594,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// The estimated bytes of this node's data, by kind.
-    #[doc(hidden)]
     #[must_use]
     pub fn used_space(&self) -> beachdb_base::usage::Space {
         self.router.cx.replica.used_space()
     }
 
     /// The estimated keys of this node, and their changes since its start.
-    #[doc(hidden)]
     #[must_use]
     pub fn key_counts(&self) -> beachdb_base::usage::KeyCounts {
         self.router.cx.replica.key_counts()
@@ -735,7 +662,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// The sequence number to which a restore or a recovery has jumped, or zero.
-    #[doc(hidden)]
     #[must_use]
     pub const fn history_from(&self) -> SequenceNumber {
         self.router.cx.replica.rows().history_from()
@@ -789,6 +715,33 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.trace_mut()
     }
 
+    /// The log.
+    #[must_use]
+    pub const fn log(&self) -> &RaftLog {
+        self.router.cx.replica.log()
+    }
+
+    /// The state machine.
+    #[must_use]
+    pub const fn machine(&self) -> &dyn Machine {
+        self.router.cx.replica.machine()
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn machine_mut(&mut self) -> &mut dyn Machine {
+        self.router.cx.replica.machine_mut()
+    }
+
+    /// The engine, for checkers.
+    ///
+    /// # Panics
+    /// If a unit test has given the node another state machine.
+    #[must_use]
+    pub fn engine(&self) -> &Engine {
+        let machine: &dyn Any = self.machine();
+        machine.downcast_ref::<EngineMachine>().expect("an opened node has an engine").engine()
+    }
+
     /// Raft's state, for checkers and STATUS.
     #[must_use]
     pub const fn raft(&self) -> &Raft {
@@ -818,12 +771,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// ask.
     pub fn set_settings(&mut self, settings: serde_json::Value) {
         self.router.settings = settings;
-    }
-
-    /// Makes STATUS report that the driver was started with etcd's flags.
-    #[doc(hidden)]
-    pub const fn set_etcd_flags(&mut self) {
-        self.router.has_etcd_flags = true;
     }
 
     /// Sets the expiry of the driver's certificates, for STATUS and [`Figures`].

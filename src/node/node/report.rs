@@ -1,10 +1,7 @@
 //! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and its figures.
 
 use super::router::Router;
-use crate::cluster::comparison::ReplicasStatus;
-use crate::cluster::health::HealthStatus;
 use crate::cluster::readiness;
-use crate::cluster::rivals::RivalStatus;
 use crate::replica::Replica;
 use crate::replica::rows::roster::Pending;
 use crate::requests::admission::hello;
@@ -17,45 +14,15 @@ use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::{Member, Nanos};
 use beachdb_engine::EngineStats;
 use beachdb_proto::Response;
-use beachdb_proto::internal::Subject;
+use beachdb_proto::Subject;
+use beachdb_raft::LogStore;
 use beachdb_raft::RaftStatus;
 use std::collections::BTreeMap;
-
-/// The reply to STATUS. [`Status`] cannot get more fields, because programs may name all of them.
-#[derive(serde::Serialize)]
-pub(super) struct StatusDocument {
-    #[serde(flatten)]
-    status: Status,
-    state: &'static str,
-    health: HealthStatus,
-    rivals: Vec<RivalStatus>,
-    replicas: ReplicasStatus,
-    space: beachdb_base::usage::Space,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    etcd_flags: bool,
-}
-
-impl StatusDocument {
-    pub fn new(node: &Router, status: Status) -> Self {
-        Self {
-            status,
-            state: node.cx.replica.state().name(),
-            health: node.health.status(&node.cx),
-            rivals: node.cluster.rivals.status(node.cx.now),
-            replicas: node.cluster.comparison.status(&node.cx.replica),
-            space: node.cx.replica.used_space(),
-            etcd_flags: node.has_etcd_flags,
-        }
-    }
-}
 
 pub(super) fn document(node: &Router, subject: Subject) -> Response {
     let replica = &node.cx.replica;
     match subject {
-        Subject::Status => {
-            let status = status(node, node.cx.now);
-            Response::Status(json(&StatusDocument::new(node, status)))
-        }
+        Subject::Status => Response::Status(json(&status(node, node.cx.now))),
         Subject::Stats => Response::Stats(json(&stats(node, node.cx.now))),
         Subject::Members => Response::Members(members_document(replica)),
         Subject::Users => {
@@ -126,6 +93,12 @@ pub(super) fn status(node: &Router, now: Nanos) -> Status {
             .into_iter()
             .map(|stage| (stage.name(), node.cx.admission.stages.summary(stage)))
             .collect(),
+        state: node.cx.replica.state().name(),
+        health: node.health.status(&node.cx),
+        rivals: node.cluster.rivals.status(node.cx.now),
+        replicas: node.cluster.comparison.status(&node.cx.replica),
+        space: node.cx.replica.used_space(),
+        etcd_flags: node.cx.replica.config().has_etcd_flags,
     }
 }
 

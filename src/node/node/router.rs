@@ -1,10 +1,10 @@
 //! [`Router`]: routes each event to its owner, and its consequences to the others.
 
 use super::{commands, lost_directory};
+use crate::Action;
 use crate::cluster::health::Health;
 use crate::cluster::{Cluster, claims, inquiry, listed};
-use crate::internal::Output;
-use crate::replica::BoxedParts;
+use crate::replica::Parts;
 use crate::replica::Stored;
 use crate::replica::apply::Applier;
 use crate::replica::jobs::JobOwner;
@@ -17,9 +17,10 @@ use crate::types::{Event, FatalError};
 use crate::{CertificateExpiry, NodeConfig};
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::{Completion, Env, LockGuard};
-use beachdb_proto::internal::Command;
+use beachdb_proto::Command;
 use beachdb_raft as raft;
 use beachdb_raft::Entry;
+use beachdb_raft::LogView;
 use beachdb_raft::Message;
 use beachdb_raft::message::Body;
 
@@ -37,8 +38,6 @@ pub(crate) struct Router {
     /// settings.
     pub(super) wall_ms: Option<u64>,
     pub(super) settings: serde_json::Value,
-    /// The driver was started with etcd's flags.
-    pub(super) has_etcd_flags: bool,
     pub(super) certificates: CertificateExpiry,
     /// This is the last field, so that it is dropped after every handle on the jobs. The last
     /// handle waits for the helper threads. No other process may open the directory while they may
@@ -47,26 +46,37 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    pub fn new(config: NodeConfig, env: Env, mut parts: BoxedParts) -> Self {
+    pub fn new(config: NodeConfig, env: Env, mut parts: Parts) -> Self {
         let lock = parts.lock.take();
         let recovery = std::mem::take(&mut parts.recovery);
+        if config.compresses_dense_tables {
+            parts.machine.compress_dense_tables();
+        }
+        let mut health = Health::default();
+        if config.watches_health {
+            health.turn_on(config.moves_leader);
+        }
+        let mut cluster = Cluster::default();
+        cluster.listed = listed::Listed::new(&config.listed);
+        if let Some(ns) = config.listen_ns {
+            cluster.formation.listen_for(ns);
+        }
         Self {
             cx: Context::new(Replica::new(config, env, lock.is_some(), parts)),
             requests: Requests::default(),
-            cluster: Cluster::default(),
-            health: Health::default(),
+            cluster,
+            health,
             opened_at: None,
             recovery,
             wall_ms: None,
             settings: serde_json::Value::Null,
-            has_etcd_flags: false,
             certificates: CertificateExpiry::new(),
             _lock: lock,
         }
     }
 
     /// Handles a command of the connection `conn`, and appends what follows to `out`.
-    pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Output>) {
+    pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Action>) {
         self.step(now, out, |router| {
             let arrival = Arrival::new(conn, router.cx.identify(conn, command.user), &command);
             if let Err(refusal) = commands::route(router, &arrival, command) {
@@ -77,7 +87,7 @@ impl Router {
     }
 
     /// Handles any other event.
-    pub fn handle(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Output>) {
+    pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
         self.step(now, out, |router| {
             if matches!(event, Event::EndOfTurn) {
                 let Self { cx, requests, cluster, health, .. } = router;
@@ -94,7 +104,7 @@ impl Router {
     fn step(
         &mut self,
         now: Nanos,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action>,
         work: impl FnOnce(&mut Self) -> Result<(), FatalError>,
     ) {
         if self.cx.replica.phase() == Phase::Stopped {
@@ -119,10 +129,9 @@ impl Router {
         std::mem::swap(&mut self.cx.out, out);
     }
 
-    fn route(&mut self, event: Event<'_>) -> Result<(), FatalError> {
+    fn route(&mut self, event: Event) -> Result<(), FatalError> {
         let Self { cx, requests, cluster, .. } = self;
         match event {
-            Event::Request { .. } => unreachable!("a request is submitted as a command"),
             Event::Certificate { conn, names } => cx.access.certificate(conn, names),
             Event::ConnectionClosed { conn } => self.connection_closed(conn),
             Event::EndWait(origin) => {

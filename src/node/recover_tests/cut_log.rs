@@ -15,7 +15,7 @@ fn unflushed() -> SimDisk {
 
 /// Copies of `base`, with the newest segment cut at `count` places from its start on.
 fn cuts(base: SimDisk, count: u64) -> impl Iterator<Item = (u64, SimDisk)> {
-    let chain = Chain::read(&base, LogKind::RaftLog, &dir().join("raft")).unwrap();
+    let chain = Chain::read(&base, LogKind::RaftLog, &dir().join("raft"), 0).unwrap();
     let path = chain.segments.last().unwrap().path.clone();
     let end =
         LogImage::read(&env_of(&base), &dir().join("raft")).unwrap().recovery.report.durable_to;

@@ -5,7 +5,6 @@ use crate::replica::apply::txn_facts::Before;
 use crate::replica::disk::read_faults::ReadFaults;
 use crate::replica::jobs::OwnedJobs;
 use crate::replica::lifecycle::Lifecycle;
-use crate::replica::log_store::Log;
 use crate::replica::machine::Machine;
 use crate::replica::rows::Replicated;
 use crate::{Identity, NodeConfig, Tally};
@@ -13,6 +12,7 @@ use beachdb_base::recorder::TraceRing;
 use beachdb_base::{ClusterUid, LogIndex, Membership, ReplicaId, SequenceNumber};
 use beachdb_env::Env;
 use beachdb_raft::{Raft, Role};
+use beachdb_raft_log::RaftLog;
 
 /// The context of the replica's parts. A part keeps its own state private, and receives the core
 /// as a parameter.
@@ -29,14 +29,11 @@ pub(crate) struct Core {
     pub raft: Raft,
     /// Neither this box nor the next one is ever replaced, because `node/shell.rs` knows their
     /// types.
-    pub log: Box<Log>,
+    pub log: RaftLog,
     /// It has applied a committed prefix of the log.
-    pub machine: Box<dyn Machine + Send>,
+    pub machine: Box<dyn Machine>,
     /// Equal to the machine's rows under the reserved prefix.
     pub replicated: Replicated,
-    /// The most keys that a large transaction deletes with tombstones. It uses range deletes for
-    /// the others.
-    pub max_tombstones: usize,
     pub read_faults: ReadFaults,
     pub trace: TraceRing,
     pub tally: Tally,
@@ -75,7 +72,7 @@ impl Core {
 
     /// The state at `at`. A transaction may read older states from `oldest` on.
     pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_> {
-        let max_tombstones = self.max_tombstones;
+        let max_tombstones = self.config.max_tombstones;
         Before {
             recent: None,
             machine: &*self.machine,

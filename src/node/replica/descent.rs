@@ -9,7 +9,7 @@
 //! [weak](Kinship::ByNumber).
 
 use beachdb_base::{ClusterUid, ReplicaId};
-use beachdb_proto::internal::DescentMark;
+use beachdb_proto::DescentMark;
 
 /// A snapshot of etcd has no incarnations, so all of its members get this one.
 const UNKNOWN_INCARNATION: u64 = 1;

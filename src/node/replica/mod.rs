@@ -16,11 +16,10 @@ use self::core::Core;
 use self::raft::RaftIo;
 use self::raft::fetch::Fetches;
 use self::raft::peers::{Lack, Peers};
+use crate::MembersStamp;
 use crate::config::Tuning;
-use crate::internal::{MembersStamp, Output};
-use crate::replica::log_store::Log;
 use crate::types::{FatalError, Observed, RAFT};
-use crate::{Action, Identity, Logins, NodeConfig, Parts, PeerFacts, Tally};
+use crate::{Action, Identity, Logins, NodeConfig, PeerFacts, Tally};
 use apply::lease_clock::Urgency;
 use apply::txn_facts::Before;
 use apply::{
@@ -41,6 +40,8 @@ use beachdb_raft::{
     Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, ProposeError, Raft, Role,
     Start,
 };
+use beachdb_raft::{LogStore, LogView};
+use beachdb_raft_log::RaftLog;
 use bytes::Bytes;
 use dating::Dating;
 use disk::data_dir::DataDir;
@@ -68,7 +69,6 @@ pub mod descent;
 pub mod handshake;
 pub mod jobs;
 pub mod lifecycle;
-pub mod log_store;
 pub mod machine;
 pub mod neighbors;
 pub(crate) mod new_rules;
@@ -80,7 +80,29 @@ pub mod snapshots;
 mod sole_voter;
 pub mod step;
 
-pub(crate) type BoxedParts = Parts<Box<Log>, Box<dyn Machine + Send>>;
+/// The parts from which a node is built. [`Node::open`](crate::Node::open) builds one from a data directory.
+pub(crate) struct Parts {
+    /// The cluster's name, the node's number, and its incarnation.
+    pub identity: Identity,
+    /// The log.
+    pub log: RaftLog,
+    /// Its last persisted hard state.
+    pub hard_state: HardState,
+    /// The memberships from the log's baseline on; see [`beachdb_raft::Start::memberships`].
+    pub memberships: Vec<(LogIndex, Membership)>,
+    /// No log entry after this one changes users.
+    pub users_changed: LogIndex,
+    /// The cluster to which the log belongs.
+    pub cluster: ClusterUid,
+    /// The state machine, which has applied a prefix of the log.
+    pub machine: Box<dyn Machine>,
+    /// The machine's rows under the reserved prefix.
+    pub replicated: Replicated,
+    /// The lock of the data directory, where there is one.
+    pub lock: Option<Box<dyn beachdb_env::LockGuard>>,
+    /// What recovery found, for STATUS: one line of text a part.
+    pub recovery: Vec<String>,
+}
 
 /// Trace events kept in memory; the oldest is overwritten.
 const TRACE_EVENTS: usize = 4_096;
@@ -135,7 +157,7 @@ pub(crate) struct Replica {
 /// Events.
 impl Replica {
     /// A follower. If it is the only voter, it campaigns at its first step.
-    pub fn new(config: NodeConfig, env: Env, has_data_dir: bool, parts: BoxedParts) -> Self {
+    pub fn new(config: NodeConfig, env: Env, has_data_dir: bool, parts: Parts) -> Self {
         let Parts { identity, mut log, memberships, machine, mut replicated, .. } = parts;
         let applied = machine.applied().0;
         if let Some(membership) = memberships.iter().rfind(|(index, _)| *index <= applied) {
@@ -150,7 +172,7 @@ impl Replica {
             applied: applied.max(committed.unwrap_or_default()),
             memberships,
         };
-        let raft = Raft::new(&config.raft_config(identity.replica()), start, &*log);
+        let raft = Raft::new(&config.raft_config(identity.replica()), start, &log);
         // The log reserves no space before the free space is known.
         log.allow_spares(Some(0));
         let data_dir = has_data_dir.then(|| DataDir::open(&*env.disk, &config.dir));
@@ -166,7 +188,6 @@ impl Replica {
             log,
             machine,
             replicated,
-            max_tombstones: beachdb_base::limits::MAX_TXN_RANGE_KEYS,
             read_faults: ReadFaults::default(),
             trace: TraceRing::new(TRACE_EVENTS),
             tally: Tally::default(),
@@ -215,7 +236,7 @@ impl Replica {
         &mut self,
         now: Nanos,
         batches: impl Iterator<Item = &'a [u8]>,
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) -> Option<Consequences> {
         let entry = self.new_rules.due_before(&self.core, &self.peers, batches)?;
         let mut step = Step::new(now, out);
@@ -244,7 +265,12 @@ impl Replica {
     }
 
     /// Passes an event to Raft, and carries out its actions. The caller starts the log's job.
-    pub fn step_raft(&mut self, now: Nanos, event: Event, out: &mut Vec<Output>) -> Consequences {
+    pub fn step_raft(
+        &mut self,
+        now: Nanos,
+        event: Event,
+        out: &mut Vec<crate::Action>,
+    ) -> Consequences {
         let mut step = Step::new(now, out);
         self.run_raft(&mut step, Some(event));
         step.consequences
@@ -282,7 +308,7 @@ impl Replica {
                 apply.logged(core, &persist);
                 apply.lease_clock.logged(step.now, &persist.entries);
                 let hard_state = persist.hard_state.map(|_| persist.io);
-                io.persist(&mut *core.log, persist);
+                io.persist(&mut core.log, persist);
                 if let Some(id) = hard_state {
                     self.space.hard_state_submitted(core, id);
                 }
@@ -336,9 +362,7 @@ impl Replica {
                  acknowledged={acknowledged}",
                 follower.node
             ),
-            RaftAction::Trace(trace) => {
-                step.out.push(Action::Observed(Observed::Raft(trace)).into())
-            }
+            RaftAction::Trace(trace) => step.out.push(Action::Observed(Observed::Raft(trace))),
             RaftAction::Fatal { reason } => {
                 step.fail(FatalError::new(RAFT, std::io::Error::other(reason)))
             }
@@ -388,7 +412,7 @@ impl Replica {
     }
 
     /// Raft's timers, and the check of the disk.
-    pub fn tick_raft(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
+    pub fn tick_raft(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
         self.apply.split.hasten_first_election(&mut self.core, now);
         let consequences = self.step_raft(now, Event::Tick, out);
         self.kick_log(now);
@@ -397,7 +421,7 @@ impl Replica {
     }
 
     /// The timers of snapshots, and the entries that a leader proposes by itself.
-    pub fn tick_parts(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
+    pub fn tick_parts(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
         let mut step = Step::new(now, out);
         self.sender.tick(&mut self.core, &mut step);
         // Transfers come first, because one that has failed no longer holds the log.
@@ -416,7 +440,7 @@ impl Replica {
 
     /// Proposes the entries that requests make due, and that cannot wait for a tick: lease
     /// renewals, new rules, and history floors. A time mark shares their sync.
-    pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
+    pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
         let mut step = Step::new(now, out);
         if let Some(entry) = self.apply.lease_clock.take_due(&self.core, now, &self.space)
             && self.propose_own(&mut step, entry)
@@ -449,7 +473,7 @@ impl Replica {
     }
 
     /// Begins to remove all present entries of the log from the disk.
-    pub fn purge_log(&mut self, now: Nanos, out: &mut Vec<Output>) {
+    pub fn purge_log(&mut self, now: Nanos, out: &mut Vec<crate::Action>) {
         if self.core.phase != Phase::Running {
             return;
         }
@@ -467,15 +491,10 @@ impl Replica {
         now: Nanos,
         done: Completion,
         stages: &mut StageStats,
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) -> Result<Stored, FatalError> {
         let mut step = Step::new(now, out);
-        match self
-            .core
-            .log
-            .job_done(done)
-            .map_err(|e| FatalError { what: "the log", source: e.0 })?
-        {
+        match self.core.log.job_done(done).map_err(|e| FatalError::new("the log", e))? {
             LogOutcome::NotMine(done) => return self.machine_job_done(step, done),
             LogOutcome::Nothing => {}
             LogOutcome::Durable(group) => {
@@ -493,7 +512,7 @@ impl Replica {
             }
             LogOutcome::Closed => {
                 self.set_phase(Phase::Stopped);
-                step.out.push(Action::Drained.into());
+                step.out.push(Action::Drained);
             }
         }
         Ok(Stored::Other(step.consequences))
@@ -552,7 +571,7 @@ impl Replica {
         now: Nanos,
         at: (LogIndex, Term),
         membership: (LogIndex, Membership),
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) -> Consequences {
         let mut step = Step::new(now, out);
         self.receiver.installed(&mut self.core, &mut step, at, membership);
@@ -570,7 +589,7 @@ impl Replica {
         now: Nanos,
         owner: JobOwner,
         done: Completion,
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) -> Result<Consequences, Completion> {
         let mut step = Step::new(now, out);
         let Self { core, space, sender, .. } = self;
@@ -596,13 +615,13 @@ impl Replica {
         now: Nanos,
         owner: JobOwner,
         done: Completion,
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) -> Result<Option<Vec<Entry>>, FatalError> {
         self.apply.job_done(&mut self.core, &mut Step::new(now, out), owner, done)
     }
 
     /// Lets the state machine do its own work, and returns the next entries to apply.
-    pub fn next_slice(&mut self, now: Nanos, out: &mut Vec<Output>) -> Option<Vec<Entry>> {
+    pub fn next_slice(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Option<Vec<Entry>> {
         if self.core.phase == Phase::Closing {
             return None;
         }
@@ -641,7 +660,7 @@ impl Replica {
     }
 
     /// The replies to a slice are on their way. Raft and the log learn how far the state is.
-    pub fn report_applied(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
+    pub fn report_applied(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
         trace_machine(&mut self.core, now);
         let applied = self.core.machine.applied().0;
         self.core.log.applied_to(applied);
@@ -654,7 +673,7 @@ impl Replica {
         &mut self,
         now: Nanos,
         peer: ReplicaId,
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) -> Consequences {
         let mut step = Step::new(now, out);
         self.sender.link_lost(&mut step, peer);
@@ -662,7 +681,7 @@ impl Replica {
     }
 
     /// The node cannot continue.
-    pub fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<Output>) {
+    pub fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<crate::Action>) {
         self.space.fail(&mut self.core, now, fatal, out);
     }
 
@@ -671,6 +690,8 @@ impl Replica {
         self.core.config.idle_timeout_ms = tuning.idle_timeout_ms;
         self.core.config.snapshot_rate = tuning.snapshot_rate;
         self.core.config.history_ns = tuning.history_ns;
+        self.core.config.change_buffer_bytes = tuning.change_buffer_bytes;
+        self.apply.recent_changes.set_max_bytes(tuning.change_buffer_bytes);
         self.core.config.request_memory = tuning.request_memory;
         self.core.config.memtable_bytes = tuning.memtable_bytes;
         self.core.machine.set_memtable_bytes(tuning.memtable_bytes);
@@ -700,12 +721,7 @@ impl Replica {
     /// Called before a proposal. While the log is full, only deletes are admitted, and the entries
     /// that they depend on.
     pub fn use_log_reserve(&mut self) {
-        self.space.use_log_reserve(&mut *self.core.log);
-    }
-
-    pub const fn set_change_buffer_bytes(&mut self, bytes: usize) {
-        self.core.config.change_buffer_bytes = bytes;
-        self.apply.recent_changes.set_max_bytes(bytes);
+        self.space.use_log_reserve(&mut self.core.log);
     }
 
     /// A watch waits for the history to begin.
@@ -790,7 +806,7 @@ impl Replica {
         now: Nanos,
         cluster: ClusterUid,
         members: Membership,
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) {
         debug_assert!(self.is_blank());
         if members.voter_count() > 1 {
@@ -804,7 +820,7 @@ impl Replica {
         let memberships = vec![(LogIndex::ZERO, members)];
         let start =
             Start { hard_state: HardState::default(), applied: LogIndex::ZERO, memberships };
-        core.raft = Raft::new(&core.config.raft_config(core.id()), start, &*core.log);
+        core.raft = Raft::new(&core.config.raft_config(core.id()), start, &core.log);
         core.follow_rows();
         self.follow_log();
     }
@@ -816,13 +832,13 @@ impl Replica {
 
     /// This node belongs to a cluster from now on. The log stores that durably before any later
     /// record.
-    fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<Output>) {
+    fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<crate::Action>) {
         if self.core.cluster_uid != cluster {
             self.core.cluster_uid = cluster;
             if !beachdb_base::planted!(ClusterNotPersisted) {
                 self.core.log.set_cluster(cluster);
             }
-            out.push(Action::Belongs(cluster).into());
+            out.push(Action::Belongs(cluster));
         }
     }
 
@@ -833,7 +849,7 @@ impl Replica {
         &mut self,
         cluster: ClusterUid,
         message: &Message,
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) -> bool {
         if self.core.cluster_uid == cluster || beachdb_base::planted!(HearsOtherClusters) {
             return true;
@@ -856,7 +872,7 @@ impl Replica {
         &mut self,
         cluster: ClusterUid,
         message: &Message,
-        out: &mut Vec<Output>,
+        out: &mut Vec<crate::Action>,
     ) -> bool {
         if message.to != self.id() || message.from == self.id() {
             self.io.counters_mut().misaddressed += 1;
@@ -1225,20 +1241,16 @@ impl Replica {
         &self.core.raft
     }
 
-    pub const fn log(&self) -> &Log {
-        &*self.core.log
+    pub const fn log(&self) -> &RaftLog {
+        &self.core.log
     }
 
-    pub const fn log_mut(&mut self) -> &mut Log {
-        &mut *self.core.log
+    pub const fn log_mut(&mut self) -> &mut RaftLog {
+        &mut self.core.log
     }
 
     pub const fn machine(&self) -> &dyn Machine {
         &*self.core.machine
-    }
-
-    pub const fn limit_tombstones(&mut self, most: usize) {
-        self.core.max_tombstones = most;
     }
 
     pub const fn machine_mut(&mut self) -> &mut dyn Machine {

@@ -1,7 +1,7 @@
 //! [`Step`]: one call of the replica, and the [`Consequences`] that it returns.
 
+use crate::Action;
 use crate::FatalError;
-use crate::internal::Output;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_raft::{Entry, Event, ProposeError, ReadId};
 use std::collections::VecDeque;
@@ -44,14 +44,14 @@ pub(crate) struct Consequences {
 /// The time and the outputs of one call of the replica.
 pub(crate) struct Step<'a> {
     pub now: Nanos,
-    pub out: &'a mut Vec<Output>,
+    pub out: &'a mut Vec<Action>,
     pub consequences: Consequences,
     /// Events that parts have for Raft. Raft receives all of them before the call returns.
     for_raft: VecDeque<Event>,
 }
 
 impl<'a> Step<'a> {
-    pub const fn new(now: Nanos, out: &'a mut Vec<Output>) -> Self {
+    pub const fn new(now: Nanos, out: &'a mut Vec<Action>) -> Self {
         let consequences = Consequences {
             answer: Ok(None),
             reads: Vec::new(),

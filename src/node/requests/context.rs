@@ -1,6 +1,6 @@
 //! [`Context`]: the state with which every feature works, and the refusals that features share.
 
-use crate::internal::Output;
+use crate::Action;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
 use crate::replica::disk::space;
@@ -18,8 +18,8 @@ use crate::{FatalError, LinkStatus};
 use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
+use beachdb_proto::{Refusal, Reply};
 
 /// When a client should retry a request that needs a feature, while a member's features are
 /// unknown.
@@ -46,7 +46,7 @@ pub(crate) struct Context {
     /// The links to other nodes, as the driver last reported them.
     pub links: Vec<LinkStatus>,
     /// During an event, the driver's list of actions. It is empty between events.
-    pub out: Vec<Output>,
+    pub out: Vec<Action>,
     /// The first error that stops the node at the end of this event.
     fatal: Option<FatalError>,
 }
@@ -173,7 +173,7 @@ impl Context {
             None => "no leader is elected yet".to_owned(),
             Some(ReplicaId { node, .. }) => {
                 let at = if address.is_empty() { "" } else { " at " };
-                format!("{} {node}{at}{address}", proto::internal::KNOWN_LEADER)
+                format!("{} {node}{at}{address}", proto::KNOWN_LEADER)
             }
         };
         retry_elsewhere(proto::Effect::refused(opcode), address, message)

@@ -31,6 +31,7 @@
 use crate::replica::Replica;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_proto::response::Staleness;
+use beachdb_raft::LogView;
 
 /// A leader's commit index, and when this node received it at the earliest.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,6 @@
 //! the features, and has the steps that involve several of them. Only these steps drive Raft: a
 //! feature returns what it needs from Raft, and [`Requests::follow`] passes on the consequences.
 
-use crate::internal::Output;
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::replica::jobs::JobOwner;
@@ -25,7 +24,8 @@ use beachdb_base::{LogIndex, Membership, Nanos, Term};
 use beachdb_env::Completion;
 use beachdb_proto::Effect;
 use beachdb_proto::LeaseRequest;
-use beachdb_proto::internal::{Command, Operation, Refusal};
+use beachdb_proto::{Command, Operation, Refusal};
+use beachdb_raft::LogStore;
 use beachdb_raft::message::Body;
 use beachdb_raft::{Entry, Event, Message};
 use bytes::Bytes;
@@ -254,9 +254,7 @@ impl Requests {
             if let Some(payload) = entry.payload.take() {
                 let Applied { index, term, outcome, .. } = entry;
                 let outcome = outcome.observed();
-                cx.out.push(
-                    Action::Observed(Observed::Applied { index, term, payload, outcome }).into(),
-                );
+                cx.out.push(Action::Observed(Observed::Applied { index, term, payload, outcome }));
             }
             self.applied(cx, &entry);
             observer(cx, &entry);
@@ -267,7 +265,7 @@ impl Requests {
         if cx.out.len() > first {
             let applied_at = cx.replica.env().clock.now();
             for action in &mut cx.out[first..] {
-                if let Output::Reply { path, .. } = action {
+                if let Action::Reply { path, .. } = action {
                     path.until(Stage::Apply, applied_at);
                 }
             }
@@ -346,7 +344,7 @@ impl Requests {
         if cx.replica.phase() == Phase::Closing && cx.replica.space.log_is_full() {
             // Without its final watermark, the log opens as after a crash.
             cx.replica.set_phase(Phase::Stopped);
-            cx.out.push(Action::Drained.into());
+            cx.out.push(Action::Drained);
         }
     }
 

@@ -13,7 +13,8 @@ use crate::replica::Replica;
 use crate::replica::disk::space::LARGE_WRITE_BYTES;
 use beachdb_base::limits::DEFAULT_DEADLINE_MS;
 use beachdb_base::{LogIndex, Nanos, NodeId, ReplicaId};
-use beachdb_proto::internal::{FEATURE_PULSES, Pulse};
+use beachdb_proto::{FEATURE_PULSES, Pulse};
+use beachdb_raft::LogView;
 use std::collections::BTreeMap;
 
 /// A voter that has been silent for this long is not expected back before a write's deadline.

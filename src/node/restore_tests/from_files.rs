@@ -61,7 +61,7 @@ fn backup_needs_no_disk_space() {
     assert!(matches!(ask(&mut host, write_request(&delete)), Response::Written { .. }));
 
     let head = RegionHead::decode(&read(&mut host, BackupRead::Begin).unwrap()).unwrap();
-    let engine = host.driver().node.machine().engine();
+    let engine = host.driver().node.engine();
     assert!(engine.snapshot_bytes() < head.bytes, "the flushes have failed");
     assert_eq!(head.last_seq, engine.last_seq());
     download(host, &head);
@@ -81,7 +81,9 @@ fn from_backup(env: &Env, plan: &RestorePlan, at: Option<SequenceNumber>) -> Res
     let file = env.disk.open(Path::new(FILE), OpenMode::Read).map_err(|e| e.to_string())?;
     let options = RestoreOptions { at, ..RestoreOptions::default() };
     let random = &mut beachdb_env::sim::SimRandom::new(1);
-    BackupFile::open(file)?.restore(env, plan, &options, random).map_err(|e| e.to_string())
+    BackupFile::open(file)?
+        .restore(env, plan, &options, random, &mut None)
+        .map_err(|e| e.to_string())
 }
 
 fn from_database(env: &Env, plan: &RestorePlan) -> Result<(), String> {

@@ -3,7 +3,9 @@
 //! Jobs take no time. [`SimCluster::run_nodes`] returns the messages that the nodes have sent, and
 //! the caller decides which of them to [deliver](SimCluster::deliver), and when.
 
-use super::host::{Driver, Host, SimNode, handshake};
+use super::Driver;
+use super::host::{Host, handshake};
+use crate::Node;
 use crate::{Event, NodeConfig, OpenError, PeerFacts};
 use beachdb_base::{Nanos, NodeId, ReplicaId};
 use beachdb_raft::Message;
@@ -97,7 +99,7 @@ impl SimCluster {
 
     /// A node that runs or is paused.
     #[must_use]
-    pub fn node(&self, node: u64) -> &SimNode {
+    pub fn node(&self, node: u64) -> &Node {
         self.host(node).node().expect("the node is up")
     }
 

@@ -1,10 +1,9 @@
-//! [`SimDriver`]: drives a [`Node`] in a simulated world ([`beachdb_env::sim`]), on one thread. The
+//! [`Driver`]: drives a [`Node`] in a simulated world ([`beachdb_env::sim`]), on one thread. The
 //! test controls time and jobs.
 //!
 //! The driver checks three rules in every run: no request is answered twice, nothing follows a
 //! fatal effect, and a drain answers every request.
 
-use crate::StateMachine;
 use crate::node::Node;
 use crate::{Action, Event, FatalError, Observed, Origin};
 use beachdb_base::breakdown::Breakdown;
@@ -12,18 +11,18 @@ use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::sim::{SimClock, SimHandles, SimJobs};
 use beachdb_env::{Clock, Jobs};
 use beachdb_env::{Completion, Lane};
-use beachdb_proto::{Request, Response};
+use beachdb_proto::{Command, Request, Response};
+use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body, SnapshotChunk};
-use beachdb_raft::{LogStore, Message};
 use std::collections::BTreeMap;
 
-/// Turns of [`SimDriver::settle`] after which a node that never becomes idle is reported.
+/// Turns of [`Driver::settle`] after which a node that never becomes idle is reported.
 const SETTLE_TURNS_MAX: usize = 1_000_000;
 
 /// A node in a simulated world, and the outputs that it has produced.
-pub struct SimDriver<L, S> {
+pub struct Driver {
     /// The node.
-    pub node: Node<L, S>,
+    pub node: Node,
     clock: SimClock,
     jobs: SimJobs,
     replies: BTreeMap<Origin, Response>,
@@ -47,10 +46,10 @@ pub struct SimDriver<L, S> {
     completions: Vec<Completion>,
 }
 
-impl<L: LogStore, S: StateMachine> SimDriver<L, S> {
+impl Driver {
     /// Drives `node`, whose [`Env`](beachdb_env::Env) came with `sim`.
     #[must_use]
-    pub fn new(node: Node<L, S>, sim: &SimHandles) -> Self {
+    pub fn new(node: Node, sim: &SimHandles) -> Self {
         Self {
             node,
             clock: sim.clock.clone(),
@@ -70,17 +69,21 @@ impl<L: LogStore, S: StateMachine> SimDriver<L, S> {
     }
 
     /// Steps the node with one event.
-    pub fn event(&mut self, event: Event<'_>) {
+    pub fn event(&mut self, event: Event) {
+        self.node.handle(self.clock.now(), event, &mut self.effects);
+        self.collect();
+    }
+
+    fn collect(&mut self) {
         let stopped = self.fatal.is_some() || self.drained;
         let now = self.clock.now();
-        self.node.step(now, event, &mut self.effects);
         for effect in self.effects.drain(..) {
             assert!(!stopped, "after it stopped: {effect:?}");
             self.trace.push(format!("{now} {}", brief(&effect)));
             match effect {
-                Action::Reply { origin, response, path, .. } => {
+                Action::Reply { origin, reply, path, .. } => {
                     self.paths.push((origin, path));
-                    let second = self.replies.insert(origin, response);
+                    let second = self.replies.insert(origin, reply.into_response());
                     assert!(second.is_none(), "{origin:?} answered twice, first {second:?}");
                 }
                 Action::Fatal(fatal) => self.fatal = Some(fatal),
@@ -98,13 +101,27 @@ impl<L: LogStore, S: StateMachine> SimDriver<L, S> {
 
     /// A request arrives now, with a deadline `deadline_ms` from now. The turn stays open.
     pub fn request(&mut self, origin: Origin, request: Request<'_>, deadline_ms: u64) {
+        self.submit(origin, request, deadline_ms, |_| {});
+    }
+
+    /// The same, with options that no request has.
+    pub fn submit(
+        &mut self,
+        origin: Origin,
+        request: Request<'_>,
+        deadline_ms: u64,
+        change: impl FnOnce(&mut Command<'_>),
+    ) {
         let now = self.clock.now();
         let deadline = now.plus(Nanos::from_millis(deadline_ms).0);
         let bytes = match &request {
             Request::Write { batch, .. } | Request::Txn(batch) => batch.as_bytes().len(),
             _ => 64,
         };
-        self.event(Event::Request { origin, request, deadline, received_at: now, bytes });
+        let mut command = Command::of_request(origin.request_id, request, now, deadline, bytes);
+        change(&mut command);
+        self.node.submit(now, origin.conn, command, &mut self.effects);
+        self.collect();
     }
 
     /// One turn: the completions so far, a tick if it is due, the end of the turn.

@@ -2,18 +2,12 @@
 //!
 //! A test uses [`Host::driver`], which runs the jobs and collects the actions.
 
-use super::driver::SimDriver;
-use crate::{EngineMachine, Node, NodeConfig, OpenError, PeerFacts};
+use super::driver::Driver;
+use crate::{Node, NodeConfig, OpenError, PeerFacts};
 use beachdb_base::NodeId;
 use beachdb_env::Env;
 use beachdb_env::sim::{self, CrashKind, SimClock, SimDisk, SimHandles, SimJobs};
 use beachdb_raft::Role;
-use beachdb_raft_log::RaftLog;
-
-/// The node that is simulated: all of the real one.
-pub type SimNode = Node<RaftLog, EngineMachine>;
-/// The driver of a [`SimNode`].
-pub type Driver = SimDriver<RaftLog, EngineMachine>;
 
 /// Starts, steps, and stops one node. The hosts of a machine's regions share a disk.
 pub struct Host {
@@ -52,11 +46,11 @@ impl Host {
     }
 
     /// Opens the node on the disk as it is.
-    pub fn start(&mut self, config: NodeConfig) -> Result<&mut SimNode, OpenError> {
+    pub fn start(&mut self, config: NodeConfig) -> Result<&mut Node, OpenError> {
         let node = Node::open(config, self.env())?;
         assert!(self.driver.is_none(), "a host runs one node at a time");
 
-        let driver = SimDriver::new(node, &self.handles());
+        let driver = Driver::new(node, &self.handles());
         Ok(&mut self.driver.insert(driver).node)
     }
 
@@ -75,12 +69,12 @@ impl Host {
 
     /// The node, unless it is down.
     #[must_use]
-    pub fn node(&self) -> Option<&SimNode> {
+    pub fn node(&self) -> Option<&Node> {
         Some(&self.driver.as_ref()?.node)
     }
 
     /// The node, unless it is down.
-    pub fn node_mut(&mut self) -> Option<&mut SimNode> {
+    pub fn node_mut(&mut self) -> Option<&mut Node> {
         Some(&mut self.driver.as_mut()?.node)
     }
 
@@ -103,7 +97,7 @@ impl Drop for Host {
 
 /// What `node` reports about itself in a handshake with `peer`.
 #[must_use]
-pub fn handshake(node: &SimNode, peer: NodeId) -> PeerFacts {
+pub fn handshake(node: &Node, peer: NodeId) -> PeerFacts {
     let known = node.raft().membership().member(peer);
     PeerFacts {
         replica: node.replica(),
@@ -117,6 +111,6 @@ pub fn handshake(node: &SimNode, peer: NodeId) -> PeerFacts {
 }
 
 /// The leader with the highest term.
-pub fn newest_leader<'a>(nodes: impl Iterator<Item = &'a SimNode>) -> Option<&'a SimNode> {
+pub fn newest_leader<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<&'a Node> {
     nodes.filter(|node| node.role() == Role::Leader).max_by_key(|node| node.raft().term())
 }

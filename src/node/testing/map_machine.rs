@@ -4,25 +4,26 @@
 #[cfg(test)]
 mod tests;
 
-use crate::StateMachine;
-use crate::replica::machine::{
-    DiskRead, Lookup, MachineError, MachineOutcome, ReadFault, Slice, SliceRange, SnapshotSink,
-    SnapshotSource, Versioned, VersionedSlice,
-};
+use crate::replica::machine::*;
 use crate::testing::map_snapshot::{Content, MapSink, MapSource, Stored, Versions};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_END, RESERVED_KEY_PREFIX, Tombstones};
 use beachdb_base::change::{self, Change, ChangeKind, Changes, ChangesOf};
 use beachdb_base::lease::LINKS_START;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
+use beachdb_base::region::KeyRange;
 use beachdb_base::txn;
+use beachdb_base::usage::{KeyCounts, Space, UsageCursor, UsagePage};
 use beachdb_base::{
     InternalOp, KeyVersion, LogIndex, Membership, Nanos, SequenceNumber, Term, checksum, varint,
 };
+use beachdb_engine::checkpoint::PinnedTables;
 use beachdb_engine::checkpoint::{CheckpointWork, Origin};
+use beachdb_engine::{AheadKey, CountSlice, EngineStats, ReadExtent};
 use beachdb_engine::{
     Applied, FrozenSize, Pressure, Scrub, StallReason, VersionedValue, WriteRoom,
 };
 use beachdb_env::{Completion, JobId, Jobs, Lane};
+use beachdb_env::{Job, JobOutput};
 use beachdb_proto::ScanEntry;
 use beachdb_raft::message::SnapshotMeta;
 use bytes::Bytes;
@@ -417,13 +418,19 @@ impl MapMachine {
     }
 }
 
-impl StateMachine for MapMachine {
+impl Machine for MapMachine {}
+
+impl Progress for MapMachine {
     fn applied(&self) -> (LogIndex, Term) {
         self.content.applied
     }
 
     fn durable_applied(&self) -> (LogIndex, Term) {
         self.durable.applied
+    }
+
+    fn releasable(&self) -> LogIndex {
+        self.durable_applied().0
     }
 
     fn last_seq(&self) -> SequenceNumber {
@@ -433,7 +440,199 @@ impl StateMachine for MapMachine {
     fn oldest_readable_seq(&self) -> SequenceNumber {
         self.content.oldest_readable
     }
+}
 
+impl Capacity for MapMachine {
+    fn room(&self) -> WriteRoom {
+        if self.room { WriteRoom::Ok } else { WriteRoom::Stalled }
+    }
+
+    fn pressure(&self) -> Pressure {
+        self.pressure
+    }
+
+    fn note_stall(&self, _: StallReason, _: u64) {}
+
+    fn read_only_reason(&self) -> Option<&str> {
+        None
+    }
+
+    fn range_deletes(&self) -> usize {
+        // They become tombstones at once.
+        0
+    }
+
+    fn shares_range_deletes(&self) -> bool {
+        true
+    }
+}
+
+impl Reader for MapMachine {
+    fn get(
+        &self,
+        key: &[u8],
+        at: Option<SequenceNumber>,
+    ) -> Result<Lookup<Option<Versioned>>, ReadFault> {
+        let found = self.newest(key, at)?;
+        Ok(self.lookup(found.map(|stored| (stored.version.modified, stored.value.clone()))))
+    }
+
+    fn get_seq(&self, key: &[u8]) -> Result<SeqLookup, ReadFault> {
+        Ok(match self.get(key, None)? {
+            Lookup::Ready(found) => SeqLookup::Ready(found.map(|(seq, _)| seq)),
+            Lookup::Disk(read) => SeqLookup::Disk(Box::new(read)),
+        })
+    }
+
+    fn get_versioned(
+        &self,
+        key: &[u8],
+        at: Option<SequenceNumber>,
+        with_value: bool,
+    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
+        self.get_value_start(key, at, if with_value { usize::MAX } else { 0 })
+    }
+
+    fn get_value_start(
+        &self,
+        key: &[u8],
+        at: Option<SequenceNumber>,
+        most: usize,
+    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
+        let found = self.newest(key, at)?.map(|Stored { version, value }| {
+            // Nothing more is returned, so that a caller that needs more fails its tests.
+            (*version, value.slice(..value.len().min(most)))
+        });
+        Ok(self.lookup(found))
+    }
+
+    fn get_superseded(
+        &self,
+        key: &[u8],
+        at: SequenceNumber,
+    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
+        self.get_versioned(key, Some(at), true)
+    }
+
+    fn frozen_reader(&self) -> Option<FrozenReader> {
+        None
+    }
+}
+
+impl Scanner for MapMachine {
+    fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault> {
+        self.check(range.at)?;
+        let (VersionedSlice { entries, resume, .. }, looked) = self.slice(range);
+        let entries = entries.into_iter().map(|entry| {
+            let txn::Entry { key, value, modified: seq, .. } = entry;
+            ScanEntry { key, seq, value }
+        });
+        Ok(self.lookup(Slice { entries: entries.collect(), resume, looked }))
+    }
+
+    fn scan_versioned(&self, range: &SliceRange<'_>) -> Result<Lookup<VersionedSlice>, ReadFault> {
+        self.check(range.at)?;
+        Ok(self.lookup(self.slice(range).0))
+    }
+
+    fn count(&self, range: &SliceRange<'_>) -> Result<Lookup<CountSlice>, ReadFault> {
+        let count = |slice: Slice| CountSlice { keys: slice.entries.len(), resume: slice.resume };
+        Ok(self.scan(range)?.map(count))
+    }
+
+    fn changes(&self, of: &ChangesOf<'_>) -> Result<Lookup<Changes>, ReadFault> {
+        let last = self.content.last_seq;
+        let oldest = self.history.unwrap_or_else(|| last.next());
+        let oldest = oldest.max(self.content.oldest_readable.next());
+        if of.from < oldest {
+            return Err(ReadFault::SnapshotTooOld { at: of.from, oldest });
+        }
+        let mut through = of.through.min(last).max(of.from.prev());
+        let wanted =
+            self.all_changes().into_iter().filter(|c| (of.from..=through).contains(&c.seq));
+        let mut wanted: Vec<_> = wanted.collect();
+        wanted.sort_by_cached_key(|change| (change.seq, self.position(change)));
+        let mut changes: Vec<_> =
+            wanted.into_iter().filter_map(|c| c.within(of.start, of.end)).collect();
+        let mut bytes = 0;
+        let too_much = changes.iter().find(|change| {
+            bytes += change.size();
+            bytes > of.max_bytes && change.seq > changes[0].seq
+        });
+        if let Some(too_much) = too_much {
+            through = too_much.seq.prev();
+            changes.retain(|change| change.seq <= through);
+        }
+        Ok(self.lookup(Changes { changes, through }))
+    }
+
+    fn estimate_read(&self, _extent: ReadExtent<'_>, _at: SequenceNumber) -> usize {
+        ReadExtent::ENTRY_BYTES
+    }
+}
+
+impl Prefetcher for MapMachine {
+    fn may_read_disk(&self) -> bool {
+        true
+    }
+
+    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job> {
+        let on_disk = keys.iter().filter_map(|ahead| match self.get_seq(&ahead.key) {
+            Ok(SeqLookup::Disk(read)) => Some(read),
+            _ => None,
+        });
+        let reads: Vec<_> = on_disk.collect();
+        let is_needed = !reads.is_empty();
+        let job: Job = Box::new(|| {
+            reads.into_iter().for_each(|read| drop(read.run()));
+            Box::new(())
+        });
+        is_needed.then_some(job)
+    }
+
+    fn keep_read_ahead(&mut self, _found: JobOutput) {}
+}
+
+impl Retention for MapMachine {
+    fn snapshot(&mut self) -> SequenceNumber {
+        *self.retention.entry(self.content.last_seq).or_default() += 1;
+        self.content.last_seq
+    }
+
+    fn snapshot_at(&mut self, seq: SequenceNumber) -> bool {
+        let is_whole = self.check(seq).is_ok();
+        if is_whole {
+            *self.retention.entry(seq).or_default() += 1;
+        }
+        is_whole
+    }
+
+    fn release_snapshot(&mut self, seq: SequenceNumber) {
+        let holds = self.retention.get_mut(&seq).expect("released as often as taken");
+        *holds -= 1;
+        if *holds == 0 {
+            self.retention.remove(&seq);
+            self.drop_unheld_versions();
+        }
+    }
+
+    fn keep_history(&mut self, floor: Option<SequenceNumber>) {
+        if floor != self.history {
+            self.history = floor;
+            self.drop_unheld_versions();
+        }
+    }
+
+    fn keep_only(&mut self, _range: &KeyRange) {}
+
+    fn free(&mut self, _lost: &KeyRange) {}
+
+    fn sample_history(&self, _budget_bytes: u64) -> Option<DiskRead<SequenceNumber>> {
+        None
+    }
+}
+
+impl Writer for MapMachine {
     fn apply(
         &mut self,
         index: LogIndex,
@@ -466,10 +665,6 @@ impl StateMachine for MapMachine {
         self.change_together(changes, &[], internal)
     }
 
-    fn shares_range_deletes(&self) -> bool {
-        true
-    }
-
     fn apply_plan(
         &mut self,
         index: LogIndex,
@@ -486,6 +681,11 @@ impl StateMachine for MapMachine {
         self.change_together(&changes, &[], internal);
     }
 
+    fn skip_seqs(&mut self, last: SequenceNumber) {
+        assert!(last >= self.content.last_seq, "{last}");
+        self.content.last_seq = last;
+    }
+
     fn number_keys_only(&mut self) {
         self.numbers_keys_only = true;
     }
@@ -493,121 +693,9 @@ impl StateMachine for MapMachine {
     fn version_puts(&mut self) {
         self.versions_puts = true;
     }
+}
 
-    fn skip_seqs(&mut self, last: SequenceNumber) {
-        assert!(last >= self.content.last_seq, "{last}");
-        self.content.last_seq = last;
-    }
-
-    fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault> {
-        let range = self
-            .content
-            .versions
-            .range::<[u8], _>((Bound::Excluded(ORDER), Bound::Excluded(RESERVED_KEY_END)))
-            .filter(|(key, _)| !key.starts_with(LINKS_START));
-        let newest = range.filter_map(|(key, versions)| {
-            Some((key.to_vec(), versions.last()?.1.as_ref()?.value.clone()))
-        });
-        Ok(newest.collect())
-    }
-
-    fn range_deletes(&self) -> usize {
-        // They become tombstones at once.
-        0
-    }
-
-    fn get(
-        &self,
-        key: &[u8],
-        at: Option<SequenceNumber>,
-    ) -> Result<Lookup<Option<Versioned>>, ReadFault> {
-        let found = self.newest(key, at)?;
-        Ok(self.lookup(found.map(|stored| (stored.version.modified, stored.value.clone()))))
-    }
-
-    fn get_value_start(
-        &self,
-        key: &[u8],
-        at: Option<SequenceNumber>,
-        most: usize,
-    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
-        let found = self.newest(key, at)?.map(|Stored { version, value }| {
-            // Nothing more is returned, so that a caller that needs more fails its tests.
-            (*version, value.slice(..value.len().min(most)))
-        });
-        Ok(self.lookup(found))
-    }
-
-    fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault> {
-        self.check(range.at)?;
-        let (VersionedSlice { entries, resume, .. }, looked) = self.slice(range);
-        let entries = entries.into_iter().map(|entry| {
-            let txn::Entry { key, value, modified: seq, .. } = entry;
-            ScanEntry { key, seq, value }
-        });
-        Ok(self.lookup(Slice { entries: entries.collect(), resume, looked }))
-    }
-
-    fn scan_versioned(&self, range: &SliceRange<'_>) -> Result<Lookup<VersionedSlice>, ReadFault> {
-        self.check(range.at)?;
-        Ok(self.lookup(self.slice(range).0))
-    }
-
-    fn snapshot(&mut self) -> SequenceNumber {
-        *self.retention.entry(self.content.last_seq).or_default() += 1;
-        self.content.last_seq
-    }
-
-    fn snapshot_at(&mut self, seq: SequenceNumber) -> bool {
-        let is_whole = self.check(seq).is_ok();
-        if is_whole {
-            *self.retention.entry(seq).or_default() += 1;
-        }
-        is_whole
-    }
-
-    fn release_snapshot(&mut self, seq: SequenceNumber) {
-        let holds = self.retention.get_mut(&seq).expect("released as often as taken");
-        *holds -= 1;
-        if *holds == 0 {
-            self.retention.remove(&seq);
-            self.drop_unheld_versions();
-        }
-    }
-
-    fn keep_history(&mut self, floor: Option<SequenceNumber>) {
-        if floor != self.history {
-            self.history = floor;
-            self.drop_unheld_versions();
-        }
-    }
-
-    fn changes(&self, of: &ChangesOf<'_>) -> Result<Lookup<Changes>, ReadFault> {
-        let last = self.content.last_seq;
-        let oldest = self.history.unwrap_or_else(|| last.next());
-        let oldest = oldest.max(self.content.oldest_readable.next());
-        if of.from < oldest {
-            return Err(ReadFault::SnapshotTooOld { at: of.from, oldest });
-        }
-        let mut through = of.through.min(last).max(of.from.prev());
-        let wanted =
-            self.all_changes().into_iter().filter(|c| (of.from..=through).contains(&c.seq));
-        let mut wanted: Vec<_> = wanted.collect();
-        wanted.sort_by_cached_key(|change| (change.seq, self.position(change)));
-        let mut changes: Vec<_> =
-            wanted.into_iter().filter_map(|c| c.within(of.start, of.end)).collect();
-        let mut bytes = 0;
-        let too_much = changes.iter().find(|change| {
-            bytes += change.size();
-            bytes > of.max_bytes && change.seq > changes[0].seq
-        });
-        if let Some(too_much) = too_much {
-            through = too_much.seq.prev();
-            changes.retain(|change| change.seq <= through);
-        }
-        Ok(self.lookup(Changes { changes, through }))
-    }
-
+impl Transfer for MapMachine {
     fn file_snapshot(
         &mut self,
         membership: (LogIndex, Membership),
@@ -619,6 +707,18 @@ impl StateMachine for MapMachine {
         let (body, stream) = self.durable.encode();
         let meta = SnapshotMeta { index, term, membership, bytes: stream.len() as u64, body };
         Some(Box::new(MapSource { meta: Arc::new(meta), stream }))
+    }
+
+    fn snapshot_bytes(&self) -> u64 {
+        0
+    }
+
+    fn unflushed_snapshot(
+        &self,
+        _through: LogIndex,
+        _membership: (LogIndex, Membership),
+    ) -> Option<DiskRead<Box<dyn SnapshotSource>>> {
+        None
     }
 
     fn begin_install(&mut self, meta: &Arc<SnapshotMeta>) -> Result<Box<dyn SnapshotSink>, String> {
@@ -646,10 +746,14 @@ impl StateMachine for MapMachine {
         });
         self.installing = Some((job, meta));
     }
+}
 
-    fn freeze(&mut self) {}
-
+impl Files for MapMachine {
     fn checkpoint(&mut self, _: PathBuf, _: Origin) -> Option<CheckpointWork> {
+        None
+    }
+
+    fn pin_tables(&self) -> Option<PinnedTables> {
         None
     }
 
@@ -661,21 +765,13 @@ impl StateMachine for MapMachine {
         None
     }
 
-    fn room(&self) -> WriteRoom {
-        if self.room { WriteRoom::Ok } else { WriteRoom::Stalled }
+    fn tables(&self) -> Vec<u64> {
+        Vec::new()
     }
+}
 
-    fn set_cache_bytes(&mut self, _: u64) {}
-
-    fn pressure(&self) -> Pressure {
-        self.pressure
-    }
-
-    fn note_stall(&self, _: StallReason, _: u64) {}
-
-    fn read_only_reason(&self) -> Option<&str> {
-        None
-    }
+impl Background for MapMachine {
+    fn freeze(&mut self) {}
 
     fn maintain(&mut self, _now: Nanos, log_is_large: bool) {
         let idle = self.flushing.is_none() && self.installing.is_none();
@@ -685,10 +781,6 @@ impl StateMachine for MapMachine {
             let job = self.submit(Lane::Flush, move || MapOutput::Flushed(content));
             self.flushing = Some(job);
         }
-    }
-
-    fn take_frozen(&mut self) -> Option<FrozenSize> {
-        None
     }
 
     fn job_done(&mut self, done: Completion) -> Result<MachineOutcome, MachineError> {
@@ -711,6 +803,44 @@ impl StateMachine for MapMachine {
         Ok(MachineOutcome::NotMine(done))
     }
 
+    fn take_frozen(&mut self) -> Option<FrozenSize> {
+        None
+    }
+
+    fn take_compacted(&mut self) -> Option<Compacted> {
+        None
+    }
+}
+
+impl Tunable for MapMachine {
+    fn set_cache_bytes(&mut self, _: u64) {}
+
+    fn set_memtable_bytes(&mut self, _bytes: usize) {}
+
+    fn set_max_open_tables(&mut self, _most: usize) {}
+
+    fn write_dense_tables(&mut self, _is_dense: bool) {}
+
+    fn compress_dense_tables(&mut self) {}
+
+    fn write_sections(&mut self, _has_sections: bool) {}
+
+    fn set_short_of_space(&mut self, _is_short: bool) {}
+}
+
+impl Inspect for MapMachine {
+    fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault> {
+        let range = self
+            .content
+            .versions
+            .range::<[u8], _>((Bound::Excluded(ORDER), Bound::Excluded(RESERVED_KEY_END)))
+            .filter(|(key, _)| !key.starts_with(LINKS_START));
+        let newest = range.filter_map(|(key, versions)| {
+            Some((key.to_vec(), versions.last()?.1.as_ref()?.value.clone()))
+        });
+        Ok(newest.collect())
+    }
+
     fn memory_bytes(&self) -> u64 {
         let values =
             self.content.versions.values().flatten().filter_map(|(_, value)| value.as_ref());
@@ -719,6 +849,22 @@ impl StateMachine for MapMachine {
 
     fn stats(&self) -> serde_json::Value {
         serde_json::json!({ "keys": self.content.versions.len(), "holds": self.holds() })
+    }
+
+    fn engine_stats(&self) -> Option<EngineStats> {
+        None
+    }
+
+    fn space(&self) -> Space {
+        Space::default()
+    }
+
+    fn key_counts(&self) -> KeyCounts {
+        KeyCounts::default()
+    }
+
+    fn usage(&self, _from: UsageCursor, _end: Option<Vec<u8>>) -> DiskRead<UsagePage> {
+        Box::new(|| Err(ReadFault::Failed("this node cannot measure its keys".into())))
     }
 }
 

@@ -1,19 +1,16 @@
-//! Simulated nodes and clusters for the tests, the simulator, and the lessons, and a state machine
-//! in a map.
+//! Simulated nodes and clusters for the tests, the simulator, and the lessons.
 
 mod cluster;
-pub mod driver;
+mod driver;
 mod host;
-pub mod map_machine;
+#[cfg(test)]
+pub(crate) mod map_machine;
+#[cfg(test)]
 mod map_snapshot;
 pub mod txn_model;
 
-pub use driver::SimDriver;
-pub use map_machine::MapMachine;
-
-/// What the simulator and the lessons need. These names may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use super::cluster::{Links, SimCluster};
-    pub use super::host::{Driver, Host, SimNode, handshake, newest_leader};
-}
+pub use cluster::{Links, SimCluster};
+pub use driver::Driver;
+pub use host::{Host, handshake, newest_leader};
+#[cfg(test)]
+pub(crate) use map_machine::MapMachine;

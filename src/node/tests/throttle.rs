@@ -29,7 +29,7 @@ impl World {
     }
 
     fn press(&mut self, value: f64) {
-        self.driver.node.machine_mut().set_pressure(pressure(value));
+        self.driver.map_mut().set_pressure(pressure(value));
     }
 
     fn now(&self) -> Nanos {
@@ -165,7 +165,7 @@ fn a_change_of_users_waits_for_its_turn_where_a_write_is_refused() {
     let patient = world.send(request, 10_000);
     let (waited_ms, response) = world.wait(patient);
     assert!(is_written(Some(response)), "after {waited_ms} ms");
-    world.driver.node.machine_mut().set_room(false);
+    world.driver.map_mut().set_room(false);
     let put = world.put(KEY, "v");
     assert_eq!(error(world.reply(put)).code, ErrorCode::Busy, "writes are stopped");
     let during_stall = world.send(request, 10_000);

@@ -53,8 +53,7 @@ fn txn_results_equal_the_model() {
     for (seed, machine) in
         [(1, MapMachine::new()), (2, MapMachine::with_reads_on_disk()), (3, MapMachine::new())]
     {
-        let mut world = World::with(seed, machine, |_| {});
-        world.driver.node.limit_tombstones(1);
+        let mut world = World::with(seed, machine, |config| config.max_tombstones = 1);
         world.driver.settle();
         let mut source = TxnSource::new(seed);
         let mut model = TxnModel::default();
@@ -87,11 +86,11 @@ fn txn_results_equal_the_model() {
         assert!(changed > 100, "{changed}");
         let expected =
             model.keys.iter().map(|(key, (version, value))| (key, version.modified, value));
-        let live = world.driver.node.machine().live().filter(|(key, ..)| key.starts_with(b"txn-"));
+        let live = world.driver.map().live().filter(|(key, ..)| key.starts_with(b"txn-"));
         let live: Vec<_> =
             live.map(|(key, seq, value)| (key.to_vec(), seq, value.to_vec())).collect();
         assert_eq!(live, expected.map(|(k, s, v)| (k.clone(), s, v.clone())).collect::<Vec<_>>());
-        assert_eq!(world.driver.node.machine().holds(), 0, "every state was released");
+        assert_eq!(world.driver.map().holds(), 0, "every state was released");
     }
 }
 
@@ -132,7 +131,7 @@ fn txn_replies_of_one_turn_are_bounded() {
         let found = result(world.answer(origin));
         assert!(found.entry_bytes() > VALUE_BYTES);
     }
-    assert_eq!(world.driver.node.machine().holds(), 0, "every state was released");
+    assert_eq!(world.driver.map().holds(), 0, "every state was released");
 }
 
 /// Guarantee: S1, A4
@@ -224,7 +223,7 @@ fn txn_limits_are_checked_before_the_log_and_ranges_at_apply() {
     let deleted = world.txn(&all);
     let count = MAX_TXN_RANGE_KEYS as u64;
     assert_eq!(deleted.ops[0], OpResult::Deleted { count });
-    let mut left = world.driver.node.machine().live();
+    let mut left = world.driver.map().live();
     assert!(left.all(|it| it.0.starts_with(beachdb_base::batch::RESERVED_KEY_PREFIX)));
 }
 
@@ -382,7 +381,7 @@ fn large_txn_is_not_judged_after_each_job() {
     }
     world.driver.settle();
     assert!(result(world.reply(origin).unwrap()).succeeded);
-    let lookups = world.driver.node.machine().lookups();
+    let lookups = world.driver.map().lookups();
     assert!(lookups <= 6 * 2_000, "{lookups} lookups");
 }
 

@@ -185,8 +185,7 @@ fn watch_reports_its_progress_before_it_is_refused() {
     let key = Key::of("tide");
     let wait = |world: &mut World, from| {
         let origin = Origin { conn: CONN, request_id: 100 + from };
-        world.driver.node.include_previous(origin);
-        world.driver.request(origin, key.from(from, 100), 100);
+        world.driver.submit(origin, key.from(from, 100), 100, with_previous);
         world.driver.settle();
         origin
     };
@@ -428,4 +427,9 @@ fn planted_bugs_of_watches_are_caught() {
         select(None);
         assert!(seen.is_err(), "{} is not caught", bug.name());
     }
+}
+
+fn with_previous(command: &mut beachdb_proto::Command<'_>) {
+    let beachdb_proto::Operation::Watch(watch) = &mut command.operation else { panic!("no watch") };
+    watch.with_previous = true;
 }

@@ -28,7 +28,7 @@ pub fn read(disk: &SimDisk, kind: LogKind, dir: &str) -> Vec<Segment> {
     // A copy of the disk is readable even while its machine is down.
     let disk = disk.fork(0);
     disk.restart();
-    let chain = Chain::read(&disk, kind, dir.as_ref()).expect("the log exists");
+    let chain = Chain::read(&disk, kind, dir.as_ref(), 0).expect("the log exists");
 
     let mut segments = Vec::new();
     for file in chain.segments {

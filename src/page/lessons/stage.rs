@@ -6,7 +6,8 @@ use crate::roles::{Roles, Standing};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::sim::{CrashKind, SimDisk};
-use beachdb_node::testing::internal::{Links, SimCluster, SimNode};
+use beachdb_node::Node;
+use beachdb_node::testing::{Links, SimCluster};
 use beachdb_node::{Bootstrap, NodeConfig, Origin};
 use beachdb_proto::{Opcode, Request, Response};
 use beachdb_raft::message::Body;
@@ -87,7 +88,7 @@ impl Stage {
         stage
     }
 
-    pub fn node(&self, node: u64) -> &SimNode {
+    pub fn node(&self, node: u64) -> &Node {
         self.cluster.node(node)
     }
 

@@ -32,7 +32,6 @@ pub struct Engine {
     pub table_bytes: Option<u64>,
     pub cache: Option<Cache>,
     pub file_snapshots: Option<u64>,
-    #[doc(hidden)]
     pub space: Option<beachdb_base::usage::Space>,
     pub obsolete_bytes: Option<u64>,
     pub levels: Vec<Level>,

@@ -36,7 +36,6 @@ pub struct Status {
     pub applied: Option<u64>,
     pub read_only: Option<String>,
     pub alarms: Vec<u64>,
-    #[doc(hidden)]
     pub space: Option<beachdb_base::usage::Space>,
     pub disk_free_bytes: Option<u64>,
     pub disk_total_bytes: Option<u64>,
@@ -46,7 +45,6 @@ pub struct Status {
     pub boot_id: Option<String>,
     pub certificates_not_after_s: CertificateExpiry,
     pub settings: Option<Settings>,
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub etcd_flags: bool,
     pub queue: Option<Queue>,
@@ -88,7 +86,6 @@ pub struct Health {
     pub pulse_ms: u64,
     pub timer_delay_ms: u64,
     pub longest_sync_ms: u64,
-    #[doc(hidden)]
     pub resumed_ms: Option<u64>,
     pub peers: Vec<PeerHealth>,
 }

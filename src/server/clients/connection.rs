@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Invariants:
-//! - Every request that reaches the node gets exactly one [`Connection::reply`], unless the
+//! - Every request that reaches the node gets exactly one [`Connection::deliver`], unless the
 //!   connection is dropped first.
 //! - A *paused* connection takes no further request. It pauses while too many requests are in
 //!   flight, too many reply bytes are unsent, or a login is delayed. A pause drops no bytes: the
@@ -31,7 +31,6 @@ mod text;
 use crate::clients::etcd::EtcdPort;
 use crate::clients::host::Host;
 use crate::clients::output::Output;
-pub use crate::compat::sink::{Incoming, Sink};
 use crate::nanos;
 use crate::settings::config::Config;
 use crate::settings::config::settings::{FRAME_TIMEOUT, IDLE_TIMEOUT};
@@ -40,11 +39,10 @@ use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
     REQUESTS_PER_ROUND, RequestMemory,
 };
+use beachdb_etcd::Availability;
 use beachdb_etcd::CallId;
-use beachdb_etcd::internal::Availability;
-pub use beachdb_etcd::{Condition, NodeView};
+use beachdb_proto::Reply;
 use beachdb_proto::frame::{self, CrcPolicy};
-use beachdb_proto::internal::Reply;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response, Wire, classify};
 use binary::{Binary, PartialFrame};
 use input::Input;
@@ -219,7 +217,7 @@ impl Connection {
 
     /// Takes bytes from the socket. `now` is when the loop learned of them, because their deadlines
     /// run while they wait for their turn.
-    pub(crate) fn feed(&mut self, now: Nanos, fresh: &[u8], host: &mut impl Host) {
+    pub fn feed(&mut self, now: Nanos, fresh: &[u8], host: &mut impl Host) {
         self.active_at = now;
         self.common.received_at = now;
         if self.etcd().is_some() {
@@ -259,7 +257,7 @@ impl Connection {
     }
 
     /// Continues with the bytes that have already arrived, after a pause.
-    pub(crate) fn advance(&mut self, now: Nanos, host: &mut impl Host) {
+    pub fn advance(&mut self, now: Nanos, host: &mut impl Host) {
         if self.etcd().is_some() {
             return self.drive_etcd(now, &[], host);
         }
@@ -274,7 +272,7 @@ impl Connection {
     }
 
     /// The client has closed its sending side. Its requests are still answered.
-    pub(crate) fn feed_end(&mut self, now: Nanos, host: &mut impl Host) {
+    pub fn feed_end(&mut self, now: Nanos, host: &mut impl Host) {
         self.common.input_ended = true;
         self.advance(now, host);
     }
@@ -313,9 +311,10 @@ impl Connection {
         is_read.then(|| Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, message)))
     }
 
-    /// Takes the node's reply to a command, like [`Connection::reply`].
+    /// Takes the node's reply to a command. Returns whether the client may ask later what the
+    /// request waited for.
     #[inline]
-    pub(crate) fn deliver(&mut self, now: Nanos, opcode: Opcode, id: u64, reply: Reply) -> bool {
+    pub fn deliver(&mut self, now: Nanos, opcode: Opcode, id: u64, reply: Reply) -> bool {
         match &mut self.protocol {
             Protocol::Etcd(etcd) => {
                 etcd.deliver(id, reply);
@@ -325,23 +324,6 @@ impl Connection {
             // The call was cancelled.
             Protocol::Ended(_) => false,
             _ => self.encode_reply(now, opcode, id, &reply.into_response()),
-        }
-    }
-
-    /// Takes the reply to a request that the node has received. Returns whether the client may ask
-    /// later what the request waited for.
-    pub fn reply(
-        &mut self,
-        now: Nanos,
-        opcode: Opcode,
-        request_id: u64,
-        response: &Response,
-    ) -> bool {
-        match self.protocol {
-            Protocol::Etcd(_) | Protocol::Ended(_) => {
-                self.deliver(now, opcode, request_id, Reply::of_response(response))
-            }
-            _ => self.encode_reply(now, opcode, request_id, response),
         }
     }
 

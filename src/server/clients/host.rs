@@ -7,7 +7,7 @@ use super::connection::LoginStep;
 use super::etcd::{SharedDeflections, SharedValues};
 use super::rules::ClientRules;
 use beachdb_base::Nanos;
-use beachdb_etcd::internal::{Availability, NodeMemory, NodePort};
+use beachdb_etcd::{Availability, NodeMemory, NodePort};
 use beachdb_etcd::{Codec, Head, Opening, Refusal};
 use beachdb_proto::{ErrorCode, Request};
 use std::ops::Range;

@@ -13,7 +13,7 @@ use crate::clients::connection::LoginStep;
 use beachdb_base::Nanos;
 use beachdb_base::access::Secret;
 use beachdb_proto::AuthRequest;
-use beachdb_proto::internal::{Command, Operation};
+use beachdb_proto::{Command, Operation};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 

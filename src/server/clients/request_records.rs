@@ -33,9 +33,9 @@ use beachdb_base::limits::{MAX_MONITOR_EVENTS, MAX_MONITOR_KEY_BYTES, MAX_MONITO
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, NodeId};
 use beachdb_node::Origin;
-use beachdb_proto::internal::{Operation, Reply};
 use beachdb_proto::monitor::MonitorRequest;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response, ScanRange, text};
+use beachdb_proto::{Operation, Reply};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 

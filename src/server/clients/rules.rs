@@ -3,7 +3,7 @@
 use crate::net::listeners::{Endpoint, Security};
 use crate::settings::config::{Config, settings};
 use beachdb_base::address::Address;
-use beachdb_etcd::internal::ApiSettings;
+use beachdb_etcd::ApiSettings;
 use beachdb_etcd::{Head, Refusal};
 use std::net::SocketAddr;
 

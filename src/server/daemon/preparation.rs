@@ -10,11 +10,10 @@ use crate::settings::start_plan::{Directory, Force, Opening, Source, StartPlan};
 use beachdb_base::address::Address;
 use beachdb_env::os::special_files::write_file;
 use beachdb_env::{Disk, Env, Random, os};
-use beachdb_node::internal::Seed;
-use beachdb_node::{EngineMachine, Node, OpenError};
-use beachdb_raft_log::RaftLog;
+use beachdb_node::Seed;
+use beachdb_node::{Node, OpenError};
 use beachdb_tls::ServerTls;
-use beachdb_tls::internal::self_signed;
+use beachdb_tls::self_signed;
 use std::error::Error;
 
 pub(super) fn refusal(config: &Config, problem: impl ToString) -> OpenError {
@@ -30,7 +29,7 @@ pub(super) fn create_certificates(disk: &dyn Disk, config: &Config) -> Result<()
 
     for files in &config.tls_options.self_signed {
         let loaded = beachdb_tls::check_dates(disk, &files.cert, os::wall_clock())
-            .and_then(|()| ServerTls::load(disk, files, None));
+            .and_then(|()| ServerTls::load(disk, files, None, &Default::default()));
         if let Err(why) = loaded {
             log::info!("tls: creating a self-signed certificate reason={:?}", why.to_string());
             let issued = self_signed(&hosts, os::wall_clock())?;
@@ -88,11 +87,7 @@ pub(super) fn prepare_directory(
 }
 
 /// The steps between the opening of the first region and its first turn.
-pub(super) fn finish(
-    disk: &dyn Disk,
-    config: &Config,
-    node: &mut Node<RaftLog, EngineMachine>,
-) -> Result<(), OpenError> {
+pub(super) fn finish(disk: &dyn Disk, config: &Config, node: &mut Node) -> Result<(), OpenError> {
     let dir = &config.data_dir();
     etcd_dir::guard(disk, dir);
     forced_start::record(disk, config)?;

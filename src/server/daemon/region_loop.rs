@@ -113,7 +113,7 @@ impl Unopened {
     ) -> Result<Self, ServerError> {
         let (disk, Config { tls, tls_options, .. }) = (reloader.disk(), reloader.config());
         let fingerprint = tls.fingerprint(&*disk, tls_options);
-        let certificates = tls.load_with(&*disk, tls_options)?;
+        let certificates = tls.load(&*disk, tls_options)?;
         Ok(Self { system, ports, certificates, fingerprint })
     }
 
@@ -166,12 +166,6 @@ impl RegionLoop {
         }
         let last_look = LastLook::prepare(&*env.disk, &place.dir);
         node.set_settings(reloader.shown());
-        if place.opening.is_etcd_member {
-            node.set_etcd_flags();
-        }
-        if let Some(name) = config.node_name().filter(|_| place.further.is_none()) {
-            node.set_name(name);
-        }
         node.set_certificates(certificates.expiry());
 
         // 3. Set up the links. Their handshakes need the identity from the data directory.
@@ -183,12 +177,12 @@ impl RegionLoop {
             client_address: place.advertised.client.clone(),
             features: node.config().features()
                 | beachdb_proto::peer::FEATURE_REPORTS
-                | beachdb_proto::internal::FEATURE_NOTICES
-                | beachdb_proto::internal::FEATURE_DIGESTS
-                | beachdb_proto::internal::FEATURE_STRAIN
-                | beachdb_proto::internal::FEATURE_TIMEOUTS
-                | beachdb_proto::internal::FEATURE_IDLE
-                | beachdb_proto::internal::FEATURE_ROOM,
+                | beachdb_proto::FEATURE_NOTICES
+                | beachdb_proto::FEATURE_DIGESTS
+                | beachdb_proto::FEATURE_STRAIN
+                | beachdb_proto::FEATURE_TIMEOUTS
+                | beachdb_proto::FEATURE_IDLE
+                | beachdb_proto::FEATURE_ROOM,
             expectations: place.opening.expectations.clone(),
         };
         let jobs = Arc::clone(&env.jobs);
@@ -388,18 +382,14 @@ fn open_node(
     node.raft.heartbeat_ns = nanos(config.get(&settings::HEARTBEAT));
     node.raft.election_timeout_ns = nanos(config.get(&settings::ELECTION_TIMEOUT));
     node.raft.lease_drift_ppm = config.get(&settings::LEASE_READS).then_some(LEASE_DRIFT_PPM);
-
-    let mut service = system.open_node(node, env.clone())?;
-    let node = service.node_mut();
     let listens = !beachdb_base::planted!(FoundsWithoutListening);
-    node.listen_for_claims(if listens { place.opening.listen_ns } else { 0 });
-    node.set_listed(place.opening.expectations.others());
-    node.watch_health(config.get(&settings::MOVE_LEADER));
-    if !is_chosen {
-        node.compress_dense_tables();
-    }
-    if place.opening.keeps_address {
-        node.keep_published_address();
-    }
-    Ok(service)
+    node.listen_ns = Some(if listens { place.opening.listen_ns } else { 0 });
+    node.listed = place.opening.expectations.others().to_vec();
+    node.watches_health = true;
+    node.moves_leader = config.get(&settings::MOVE_LEADER);
+    node.compresses_dense_tables = !is_chosen;
+    node.name = config.node_name().filter(|_| place.further.is_none());
+    node.keeps_address = place.opening.keeps_address;
+    node.has_etcd_flags = place.opening.is_etcd_member;
+    system.open_node(node, env.clone())
 }

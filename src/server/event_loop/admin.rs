@@ -9,9 +9,9 @@ use crate::clients::refused_clients::{Cause, RefusedClients};
 use crate::observation::counters::CloseReason;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_node::Action;
 use beachdb_node::Origin;
-use beachdb_node::internal::Output;
-use beachdb_proto::internal::Operation;
+use beachdb_proto::Operation;
 use beachdb_proto::{
     AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, Opcode, Response, TraceRequest,
 };
@@ -159,7 +159,7 @@ impl ClientAdmin {
                     (Opcode::Admin, disconnect_address(cx, clients, origin, &text))
                 }
             };
-            cx.effects.push(Output::Reply { origin, opcode, reply: response.into(), path });
+            cx.effects.push(Action::Reply { origin, opcode, reply: response.into(), path });
         }
     }
 

@@ -20,8 +20,8 @@ use beachdb_base::{Nanos, NodeId};
 use beachdb_env::net::Network;
 use beachdb_env::{Clock, Disk, Env, Jobs};
 use beachdb_etcd::Condition;
+use beachdb_node::Action;
 use beachdb_node::Event;
-use beachdb_node::internal::Output;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub struct Context {
     pub jobs: Arc<dyn Jobs>,
     pub service: Box<dyn Service>,
     /// The actions that the loop has yet to carry out.
-    pub effects: Vec<Output>,
+    pub effects: Vec<Action>,
     pub peers: Peers,
     pub settings: LoopConfig,
     pub limits: Limits,
@@ -126,7 +126,7 @@ impl Context {
 
     /// Passes an event to the node, and queues its actions.
     #[inline]
-    pub fn step(&mut self, at: Nanos, event: Event<'_>) {
+    pub fn step(&mut self, at: Nanos, event: Event) {
         self.service.handle(at, event, &mut self.effects);
     }
 

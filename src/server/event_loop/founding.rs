@@ -4,10 +4,10 @@
 use super::End;
 use super::context::Context;
 use beachdb_base::{ClusterUid, Nanos, NodeId};
-use beachdb_node::internal::Seed;
-use beachdb_node::internal::handshake::Report;
+use beachdb_node::Seed;
+use beachdb_node::handshake::Report;
 use beachdb_node::{NodeState, OpenError};
-use beachdb_proto::internal::Survey;
+use beachdb_proto::Survey;
 
 /// A founding has no reply, because the end of the loop closes the connection.
 pub(super) fn answer_survey(cx: &mut Context, token: usize, survey: Survey) -> Result<(), End> {
@@ -56,7 +56,7 @@ pub(super) fn take_call(
     match report {
         Report::Claimed { .. } if beachdb_base::planted!(LoopDropsClaims) => {}
         Report::Claimed { member, is_named } => {
-            node.claimed_from(now, address, cluster, member, is_named);
+            node.claimed(now, address, cluster, member, is_named);
         }
         Report::Tokens { node: peer, differs } => node.compared_tokens(peer, differs),
         Report::Offered(number) => return take_number(cx, number),

@@ -14,12 +14,12 @@ use crate::observation::limit_hits::Limit;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
-use beachdb_etcd::internal::{Health, NodeMemory, NodePort};
 use beachdb_etcd::{CallObserver, Condition, NodeView};
-use beachdb_node::internal::Output;
+use beachdb_etcd::{Health, NodeMemory, NodePort};
+use beachdb_node::Action;
 use beachdb_node::{Event, NodeState, Origin};
-use beachdb_proto::internal::{Command, Operation, Reply, Subject};
 use beachdb_proto::{AdminRequest, ErrorCode, Request, Response, TraceRequest};
+use beachdb_proto::{Command, Operation, Reply, Subject};
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::rc::Rc;
@@ -68,7 +68,7 @@ impl NodePort for Front<'_> {
         self.cx.service.node().history_from()
     }
 
-    fn run_scratch_job(&mut self, id: u64, job: beachdb_etcd::internal::ScratchJob) -> bool {
+    fn run_scratch_job(&mut self, id: u64, job: beachdb_etcd::ScratchJob) -> bool {
         super::scratch_jobs::submit(self.cx, Origin { conn: self.conn, request_id: id }, job);
         true
     }
@@ -207,7 +207,7 @@ impl Front<'_> {
     /// The error of the last request, if it is already refused.
     pub fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
         match self.cx.effects.last()? {
-            Output::Reply { origin, reply: Reply::Refused(refusal), .. } => {
+            Action::Reply { origin, reply: Reply::Refused(refusal), .. } => {
                 (*origin == Origin { conn: self.conn, request_id }).then_some(refusal.error.code)
             }
             _ => None,
@@ -246,7 +246,7 @@ impl Front<'_> {
             }
             _ => return self.admin.ask(origin, request, path),
         };
-        self.cx.effects.push(Output::Reply {
+        self.cx.effects.push(Action::Reply {
             origin,
             opcode: request.opcode(),
             reply: response.into(),

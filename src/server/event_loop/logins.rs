@@ -14,11 +14,11 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt, Verifier};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::Completion;
+use beachdb_etcd::Accounts;
 use beachdb_etcd::LoginInputs;
-use beachdb_etcd::internal::Accounts;
+use beachdb_node::Action;
 use beachdb_node::Origin;
-use beachdb_node::internal::Output;
-use beachdb_proto::internal::Command;
+use beachdb_proto::Command;
 use beachdb_proto::peer::ReportFrame;
 use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response};
 use bytes::Bytes;
@@ -41,8 +41,8 @@ impl Logins {
     }
 }
 
-fn reply(origin: Origin, received_at: Nanos, response: Response) -> Output {
-    Output::Reply {
+fn reply(origin: Origin, received_at: Nanos, response: Response) -> Action {
+    Action::Reply {
         origin,
         opcode: Opcode::Auth,
         reply: response.into(),

@@ -3,7 +3,7 @@
 use super::client_table::Clients;
 use super::context::Context;
 use beachdb_base::Nanos;
-use beachdb_etcd::internal::Availability;
+use beachdb_etcd::Availability;
 use beachdb_node::{NodeState, PeerFacts};
 
 /// A removed node runs this much longer, so that it can answer the call that has removed it.

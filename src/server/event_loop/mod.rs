@@ -91,11 +91,10 @@ use beachdb_base::limits::CONNECTION_OUTPUT_HARD_BYTES;
 use beachdb_base::trace::Stage;
 use beachdb_env::net::{self, WAKE_TOKEN};
 use beachdb_env::{Completion, Jobs, Lane};
-use beachdb_node::internal::Output;
-use beachdb_node::internal::handshake::Report;
+use beachdb_node::handshake::Report;
 use beachdb_node::{Action, Event, Origin};
-use beachdb_proto::internal::Reply;
-use beachdb_proto::internal::Survey;
+use beachdb_proto::Reply;
+use beachdb_proto::Survey;
 use beachdb_proto::{ErrorCode, Opcode};
 use client_table::Clients;
 use connection_limits::ConnectionLimits;
@@ -629,12 +628,7 @@ impl EventLoop {
         while !self.cx.effects.is_empty() {
             let mut effects = std::mem::take(&mut self.cx.effects);
             for effect in effects.drain(..) {
-                match effect {
-                    Output::Reply { origin, opcode, reply, path } => {
-                        self.reply(origin, opcode, reply, path);
-                    }
-                    Output::Other(action) => self.act(action)?,
-                }
+                self.act(effect)?;
             }
 
             // Reuse the buffer, unless new effects were added in the meantime.
@@ -645,7 +639,6 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Carries out an effect that is not a reply.
     fn act(&mut self, action: Action) -> Result<(), ServerError> {
         let now = self.cx.now;
         match action {
@@ -667,7 +660,9 @@ impl EventLoop {
             Action::Observed(_) => {}
             Action::Drained => self.stopping.drained(&mut self.cx, &mut self.clients),
             Action::Fatal(error) => return Err(ServerError::Fatal(error)),
-            Action::Reply { .. } => unreachable!("a reply is an output of its own"),
+            Action::Reply { origin, opcode, reply, path } => {
+                self.reply(origin, opcode, reply, path)
+            }
         }
         Ok(())
     }

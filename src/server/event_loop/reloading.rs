@@ -86,7 +86,7 @@ pub(super) fn apply(cx: &mut Context, recorder: &mut Recorder, regions: usize) {
 
     cx.service.node_mut().set_max_open_tables(cx.limits.open_tables);
     let budget = Budget::new(reloader.config(), regions);
-    cx.service.tune(cx.now, budget.tuning(), budget.change_buffer_bytes() as usize);
+    cx.service.tune(cx.now, budget.tuning());
     cx.service.node_mut().set_settings(reloader.shown());
 
     // A shorter timeout may expire before the planned sweep.

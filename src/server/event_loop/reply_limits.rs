@@ -13,7 +13,7 @@ use crate::clients::client::{Client, ClientKey};
 use crate::observation::limit_hits::Limit;
 use beachdb_base::limits::SMALL_READ_BYTES;
 use beachdb_proto::Response;
-use beachdb_proto::internal::found_bytes;
+use beachdb_proto::found_bytes;
 
 /// While memory is short, a client may leave its replies unread for this long. It is short enough
 /// that a waiting read gets the memory before the default deadline.

@@ -7,9 +7,9 @@ use super::Context;
 use beachdb_base::SequenceNumber;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_env::{Completion, Disk, File, JobId, Lane, OpenMode};
-use beachdb_etcd::internal::{ScratchFile, ScratchJob};
+use beachdb_etcd::{ScratchFile, ScratchJob};
+use beachdb_node::Action;
 use beachdb_node::Origin;
-use beachdb_node::internal::Output;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -58,7 +58,7 @@ pub(super) fn finish(cx: &mut Context, done: Completion) -> Result<(), Completio
         Err(why) => Response::Error(ErrorReply::new(ErrorCode::ReadError, Effect::None, why)),
     };
     let path = Breakdown::begun(cx.now, 0);
-    cx.effects.push(Output::Reply { origin, opcode: Opcode::Admin, reply: response.into(), path });
+    cx.effects.push(Action::Reply { origin, opcode: Opcode::Admin, reply: response.into(), path });
     Ok(())
 }
 

@@ -5,16 +5,13 @@ use crate::peers::Standing;
 use beachdb_base::ReplicaId;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId};
-use beachdb_node::internal::handshake::{Receiver, Remarks};
-use beachdb_node::internal::{MembersStamp, Output};
-use beachdb_node::{EngineMachine, Event, NodeState, Tuning};
+pub use beachdb_node::Node;
+use beachdb_node::handshake::{Receiver, Remarks};
+use beachdb_node::{Action, MembersStamp};
+use beachdb_node::{Event, NodeState, Tuning};
+use beachdb_proto::Command;
+use beachdb_proto::Notice;
 use beachdb_proto::Opcode;
-use beachdb_proto::internal::Command;
-use beachdb_proto::internal::Notice;
-use beachdb_raft_log::RaftLog;
-
-/// The node of a daemon.
-pub type Node = beachdb_node::Node<RaftLog, EngineMachine>;
 
 /// The sans-I/O core behind the sockets. By default, each call goes to [`Service::node`].
 pub trait Service {
@@ -29,12 +26,12 @@ pub trait Service {
     }
 
     /// Handles a command of the connection `conn`, and appends what follows to `effects`.
-    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Action>) {
         self.node_mut().submit(now, conn, command, effects);
     }
 
     /// The same for any other event.
-    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
+    fn handle(&mut self, now: Nanos, event: Event, effects: &mut Vec<Action>) {
         self.node_mut().handle(now, event, effects);
     }
 
@@ -50,9 +47,8 @@ pub trait Service {
     }
 
     /// Puts new sizes in force.
-    fn tune(&mut self, now: Nanos, tuning: Tuning, change_buffer_bytes: usize) {
+    fn tune(&mut self, now: Nanos, tuning: Tuning) {
         self.node_mut().tune(now, tuning);
-        self.node_mut().set_change_buffer_bytes(change_buffer_bytes);
     }
 
     /// For the flight recorder.

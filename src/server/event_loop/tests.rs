@@ -20,12 +20,12 @@ use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::Stage;
 use beachdb_base::{ClusterUid, NodeId, ReplicaId, SequenceNumber, Term};
 use beachdb_env::{Clock, Env, sim};
-use beachdb_node::internal::handshake::Receiver;
+use beachdb_node::handshake::Receiver;
 use beachdb_node::{Bootstrap, NodeConfig};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::internal::{Command, Refusal};
 use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello, PeerMessage};
+use beachdb_proto::{Command, Refusal};
 use beachdb_proto::{ErrorCode, Request, TraceRequest};
 use beachdb_tls::ServerTls;
 use nix::sys::{pthread::pthread_kill, signal::Signal};
@@ -104,7 +104,7 @@ impl Service for Scripted {
     fn standing(&self) -> &dyn Standing {
         self
     }
-    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Action>) {
         let mut node = self.small.borrow_mut();
         let origin = Origin { conn, request_id: command.id };
         let mut path = Breakdown::begun(command.received_at, command.bytes);
@@ -115,13 +115,13 @@ impl Service for Scripted {
             Opcode::Stats => {
                 for origin in node.kept.drain(..) {
                     let reply = Response::Pong.into();
-                    effects.push(Output::Reply { origin, opcode: Opcode::Get, reply, path });
+                    effects.push(Action::Reply { origin, opcode: Opcode::Get, reply, path });
                 }
             }
             Opcode::Users => {
                 let busy =
                     Refusal::new(ErrorCode::Busy, beachdb_proto::Effect::None, "queue: full");
-                return effects.push(Output::Reply { origin, opcode, reply: busy.into(), path });
+                return effects.push(Action::Reply { origin, opcode, reply: busy.into(), path });
             }
             Opcode::Register => _ = node.busy_ns.fetch_add(nanos(SLOW), Ordering::Relaxed),
             Opcode::Status => node.stop = true,
@@ -130,7 +130,7 @@ impl Service for Scripted {
         }
         node.turn.push((origin, opcode, path));
     }
-    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
+    fn handle(&mut self, now: Nanos, event: Event, effects: &mut Vec<Action>) {
         let mut node = self.small.borrow_mut();
         match event {
             Event::ConnectionClosed { .. } => node.closed += 1,
@@ -139,10 +139,10 @@ impl Service for Scripted {
                 node.ended_at = Some(now);
                 for (origin, opcode, path) in node.turn.drain(..) {
                     let response = Response::Pong;
-                    effects.push(Action::Reply { origin, opcode, response, path }.into());
+                    effects.push(Action::Reply { origin, opcode, reply: response.into(), path });
                 }
                 if node.stop {
-                    effects.push(Action::Drained.into());
+                    effects.push(Action::Drained);
                 }
             }
             _ => {}

@@ -13,9 +13,9 @@ use beachdb_page::live::{self, Received, Records};
 use beachdb_page::roles::{Roles, Standing};
 use beachdb_page::traffic::Traffic;
 use beachdb_proto::ErrorReply;
-use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::peer::ReportFrame;
 use beachdb_proto::{Opcode, Response};
+use beachdb_proto::{Refusal, Reply};
 use bytes::Bytes;
 
 /// A report has this many slow requests.
@@ -153,8 +153,7 @@ impl Pages for View<'_> {
         let node = self.cx.service.node();
         let mut status = node.status(self.cx.now);
         status.settings = serde_json::Value::Null;
-        serde_json::to_string(&node.with_state(status))
-            .expect("the status has string keys and finite numbers")
+        serde_json::to_string(&status).expect("the status has string keys and finite numbers")
     }
 
     fn metrics(&self) -> String {

@@ -12,8 +12,8 @@ use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_env::os::wall_clock;
 use beachdb_env::{Completion, Disk, JobId, JobOutput, Jobs, Lane};
 use beachdb_node::CertificateExpiry;
-use beachdb_tls::internal::{NODE_NAME, Policy};
 use beachdb_tls::{ClientTls, Clients, Identity, ServerTls, Session, TlsError, check_dates};
+use beachdb_tls::{NODE_NAME, Policy};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,11 +179,7 @@ impl TlsFiles {
     }
 
     /// Reads all of them.
-    pub fn load(&self, disk: &dyn Disk) -> Result<Certificates, TlsError> {
-        self.load_with(disk, &TlsOptions::default())
-    }
-
-    pub(crate) fn load_with(
+    pub(crate) fn load(
         &self,
         disk: &dyn Disk,
         options: &TlsOptions,
@@ -193,7 +189,7 @@ impl TlsFiles {
                 .client_ca
                 .as_deref()
                 .map(|ca| Clients { crl: port.client_crl.as_deref(), ..Clients::of(ca) });
-            ServerTls::load_with(disk, &port.identity, clients, &options.client)
+            ServerTls::load(disk, &port.identity, clients, &options.client)
                 .map(|tls| tls.with_protocols(&["h2", "http/1.1"]))
         };
         let peer = |port: &PeerPort| -> Result<PeerTls, TlsError> {
@@ -202,7 +198,7 @@ impl TlsFiles {
                 Clients { ca: &port.ca, crl: options.peer_crl.as_deref(), name: Some(&port.name) };
             let callers = if policy.trusts_all_nodes { None } else { Some(nodes) };
             Ok(PeerTls {
-                server: ServerTls::load_with(disk, &port.identity, callers, policy)?,
+                server: ServerTls::load(disk, &port.identity, callers, policy)?,
                 client: ClientTls::of_node(disk, &port.identity, nodes, policy)?,
                 // A list of allowed names already tells members from applications.
                 checks_callers: options.checks_callers && policy.names == Default::default(),
@@ -352,7 +348,7 @@ impl TlsConfig {
                 files
                     .check_dates(&*disk)
                     .and(options.check_dates(&*disk))
-                    .and_then(|()| files.load_with(&*disk, &options))
+                    .and_then(|()| files.load(&*disk, &options))
             });
             Box::new(Reading { fingerprint, certificates, is_requested })
         });

@@ -88,17 +88,11 @@ struct Shared {
 }
 
 impl Logging {
-    /// Installs the log of the process.
+    /// Installs the log of the process, with the filter and the destinations in the settings.
     ///
     /// # Errors
     /// There is one already.
-    pub fn start(filter: &str, clock: Arc<dyn Clock>) -> Result<Self, log::SetLoggerError> {
-        Self::new(filter, clock, Outputs::default()).install(filter)
-    }
-
-    /// The same with the filter and the destinations in the settings.
-    #[doc(hidden)]
-    pub fn start_for(config: &Config, clock: Arc<dyn Clock>) -> Result<Self, log::SetLoggerError> {
+    pub fn start(config: &Config, clock: Arc<dyn Clock>) -> Result<Self, log::SetLoggerError> {
         let filter = &config.log();
         let logging = Self::new(filter, clock, Outputs::of(config)).install(filter)?;
         log::info!("start: beachd version={:?}", beachdb_version::TEXT);

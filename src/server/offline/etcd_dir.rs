@@ -12,8 +12,8 @@ use crate::settings::start_plan::{Directory, Refusal, StartPlan};
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::{Disk, IoResult, OpenMode};
-use beachdb_etcd::internal::{RestoredMembers, is_empty_wal};
-use beachdb_node::internal::ETCD_BLOCKER;
+use beachdb_etcd::{RestoredMembers, is_empty_wal};
+use beachdb_node::ETCD_BLOCKER;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -174,7 +174,6 @@ pub(crate) fn is_parent_of_data(disk: &dyn Disk, dir: &Path) -> bool {
 
 /// Like [`check`], but it accepts a directory that the start will import. The start reports its
 /// other refusals itself.
-#[doc(hidden)]
 pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd> {
     let at = config.advertised(&config.addresses());
     let directory = Directory::read(disk, config.values());
@@ -185,19 +184,11 @@ pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd
 }
 
 /// Refuses a directory with etcd's files, unless a failed start of etcd has left them.
+/// `wal_dir` is etcd's `--wal-dir`.
 ///
 /// # Errors
 /// `dir` has `member/wal` or `member/snap`.
-pub fn check(disk: &dyn Disk, dir: &Path) -> Result<(), BelongsToEtcd> {
-    check_with(disk, dir, None)
-}
-
-/// The same with etcd's `--wal-dir`.
-pub(crate) fn check_with(
-    disk: &dyn Disk,
-    dir: &Path,
-    wal_dir: Option<&Path>,
-) -> Result<(), BelongsToEtcd> {
+pub fn check(disk: &dyn Disk, dir: &Path, wal_dir: Option<&Path>) -> Result<(), BelongsToEtcd> {
     if !has_files_of_etcd(disk, dir) || has_files_of_failed_start(disk, dir) {
         return Ok(());
     }

@@ -13,8 +13,8 @@ use super::restore::{self, files, log_progress};
 use crate::settings::config::{Advertised, Config, read_text, settings};
 use crate::settings::start_plan::SeedState;
 use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
-use beachdb_etcd::internal::RestoredMembers;
-use beachdb_node::internal::Seed;
+use beachdb_etcd::RestoredMembers;
+use beachdb_node::Seed;
 use beachdb_node::{RestoreError, RestorePlan};
 use std::path::Path;
 
@@ -63,7 +63,7 @@ pub(crate) fn restored_members(
     if !disk.exists(&dir.join("member/snap/db")).ok()? {
         return None;
     }
-    // `etcd_dir::check_with` reports a damaged log.
+    // `etcd_dir::check` reports a damaged log.
     let (_, wal) = etcd_dir::read_only_wal(disk, dir, wal_dir)?;
     RestoredMembers::of_wal(&wal).ok()?
 }

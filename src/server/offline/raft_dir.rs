@@ -20,7 +20,7 @@ use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::os::special_files::{read_link, write_link};
 use beachdb_env::{DirEntry, Disk, Random};
-use beachdb_node::internal::has_data_besides;
+use beachdb_node::has_data_besides;
 use location::Location;
 pub(crate) use location::resolve;
 use std::io;

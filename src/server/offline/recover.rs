@@ -92,20 +92,8 @@ pub enum RecoverCommandError {
     Io(#[from] io::Error),
 }
 
-/// Runs the command. `random` supplies the new incarnation.
+/// Runs the command. `random` supplies the new incarnation. The revision may have a fixed `jump`.
 pub fn run(
-    args: &RecoverArgs,
-    env: &Env,
-    random: &mut dyn Random,
-    input: &mut dyn BufRead,
-    out: &mut dyn Write,
-) -> Result<(), RecoverCommandError> {
-    run_with_jump(args, None, env, random, input, out)
-}
-
-/// The same, but the revision may have a fixed `jump`.
-#[doc(hidden)]
-pub fn run_with_jump(
     args: &RecoverArgs,
     jump: Option<u64>,
     env: &Env,
@@ -239,13 +227,13 @@ mod tests {
     use super::*;
     use beachdb_env::OpenMode;
     use beachdb_env::sim::{self, SimRandom};
-    use beachdb_node::testing::SimDriver;
+    use beachdb_node::testing::Driver;
     use beachdb_node::{Node, NodeConfig};
 
     fn world() -> Env {
         let (env, sim) = sim::env(1);
         let node = Node::open(NodeConfig::new("data", "beach", NodeId(3), 7), env.clone()).unwrap();
-        SimDriver::new(node, &sim).settle();
+        Driver::new(node, &sim).settle();
         env
     }
 
@@ -261,7 +249,7 @@ mod tests {
             yes,
         };
         let mut out = Vec::new();
-        let result = run(&args, env, &mut SimRandom::new(5), &mut input, &mut out);
+        let result = run(&args, None, env, &mut SimRandom::new(5), &mut input, &mut out);
         (result.map_err(|e| e.to_string()), String::from_utf8(out).unwrap())
     }
 

@@ -20,11 +20,11 @@ use beachdb_base::{ClusterUid, Membership, NodeId, RegionId};
 use beachdb_engine::checkpoint::Description;
 use beachdb_env::os::{self, path_parser};
 use beachdb_env::{Disk, Env, Random};
-use beachdb_node::internal::{descent, jump_warnings, restore_checkpoint_at};
 use beachdb_node::{
     self as node, DirKind, Identity, RestoreError, RestoreOptions, RestorePlan, Restored,
     VerifyError,
 };
+use beachdb_node::{descent, jump_warnings};
 use clap::{Arg, ArgAction, ArgMatches};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -258,7 +258,7 @@ fn restore_checkpoint(
     {
         mark_descent(plan, &origin.members.1);
     }
-    restore_checkpoint_at(env, plan, options, choice)
+    beachdb_node::restore(env, plan, options, choice)
 }
 
 /// Lets other nodes recognize that the new cluster comes from data with these members.
@@ -270,9 +270,7 @@ fn mark_descent(plan: &mut RestorePlan, source: &Membership) {
 fn warn_of_lockout(env: &Env, config: &Config) {
     let has_client_ca = config.tls.client.as_ref().is_some_and(|port| port.client_ca.is_some());
     let logins = config.get(&crate::settings::config::settings::AUTH);
-    if let Some(advice) =
-        node::internal::lockout_advice(env, &config.data_dir(), logins, has_client_ca)
-    {
+    if let Some(advice) = node::lockout_advice(env, &config.data_dir(), logins, has_client_ca) {
         print_progress(&format!("warning: {advice}"));
     }
 }

@@ -15,7 +15,7 @@
 use super::{Happened, Kind, Peers};
 use crate::peers::link::Class;
 use beachdb_base::{ClusterUid, Nanos};
-use beachdb_node::internal::handshake::{check_dialed, check_dialer};
+use beachdb_node::handshake::{check_dialed, check_dialer};
 use beachdb_node::{Event, PeerFacts};
 use beachdb_proto::peer::{PeerFrame, PeerPong};
 

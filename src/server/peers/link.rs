@@ -31,11 +31,11 @@ pub use outbound::{Class, NotTaken};
 use super::compat;
 use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
 use beachdb_base::{ClusterUid, Membership, Nanos, Term};
-use beachdb_proto::internal::{Notice, Pulse, Survey, SurveyReply};
 use beachdb_proto::peer::{
     self, PeerFrame, PeerHello, PeerMessage, PeerPong, PeerWelcome, ReportFrame,
 };
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use beachdb_proto::{Notice, Pulse, Survey, SurveyReply};
 use inbox::Inbox;
 use outbound::Outbound;
 use std::io::{self, Write};

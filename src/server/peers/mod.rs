@@ -83,12 +83,12 @@ use crate::peers::link::{Broken, Class, NotTaken, PeerLink, Received};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
-use beachdb_node::internal::MembersStamp;
-use beachdb_node::internal::handshake::{self, Receiver, Remarks, Report};
+use beachdb_node::MembersStamp;
+use beachdb_node::handshake::{self, Receiver, Remarks, Report};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
-use beachdb_proto::internal::{FEATURE_NOTICES, Notice, Pulse, Survey, SurveyReply};
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
+use beachdb_proto::{FEATURE_NOTICES, Notice, Pulse, Survey, SurveyReply};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 use dialing::{Dial, Introduction, Peer, Purpose};
@@ -183,7 +183,7 @@ pub enum Happened {
     /// A rival at this address has refused this node's invitation.
     ListedRival(String),
     /// All other events, as the node receives them.
-    Event(Event<'static>),
+    Event(Event),
 }
 
 /// A connection.

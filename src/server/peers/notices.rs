@@ -3,7 +3,7 @@
 use super::dialing::Dial;
 use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
-use beachdb_proto::internal::Notice;
+use beachdb_proto::Notice;
 use beachdb_proto::peer::Lane;
 
 impl Peers {

@@ -6,12 +6,12 @@
 use super::dialing::{Dial, Purpose};
 use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
-use beachdb_node::internal::{OutgoingPulse, TcpQuality};
-use beachdb_proto::internal::{
+use beachdb_node::{OutgoingPulse, TcpQuality};
+use beachdb_proto::peer::Lane;
+use beachdb_proto::{
     FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_PULSES, FEATURE_ROOM, FEATURE_STRAIN, FEATURE_TIMEOUTS,
     Pulse,
 };
-use beachdb_proto::peer::Lane;
 
 impl Peers {
     /// Queues a pulse on the links that are up.

@@ -1,7 +1,7 @@
 //! [`TcpMeter`]: the kernel's view of a link, which distinguishes a bad network from a slow node.
 
 use beachdb_env::net::{Stream, TcpCounters};
-use beachdb_node::internal::TcpQuality;
+use beachdb_node::TcpQuality;
 
 /// The weight that earlier measurements keep in each new one.
 const DECAY: f64 = 0.95;

@@ -37,6 +37,7 @@ impl<'a> Budget<'a> {
             memtable_bytes: usize::try_from(self.memtable_bytes()).unwrap_or(usize::MAX),
             request_memory: self.request_memory(),
             reserve_bytes: self.reserve_bytes(),
+            change_buffer_bytes: self.change_buffer_bytes() as usize,
         }
     }
 

@@ -26,8 +26,6 @@ mod show;
 mod tls;
 mod values;
 
-#[doc(hidden)]
-pub use crate::compat::config::{Loaded, Settings};
 pub(crate) use addresses::Addresses;
 pub(crate) use given::read_text;
 pub use given::{Given, Problem, Problems};
@@ -47,7 +45,7 @@ use beachdb_base::NodeId;
 use beachdb_base::units::show_duration;
 use beachdb_env::os::path_parser;
 use beachdb_node::RestoreOptions;
-use beachdb_node::internal::handshake::Expectations;
+use beachdb_node::handshake::Expectations;
 use form::{FromValue, Value};
 use settings::{
     ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, HTTP_URLS, INSECURE,

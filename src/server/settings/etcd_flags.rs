@@ -77,7 +77,6 @@ pub struct CommandLine {
     /// The command takes only etcd's flags.
     pub(crate) is_etcd: bool,
     /// The values come from etcd's config file, which may contain any text.
-    #[doc(hidden)]
     pub has_config_file: bool,
     /// A value contains a control character, such as a line break.
     has_controls: bool,
@@ -85,7 +84,6 @@ pub struct CommandLine {
 
 impl CommandLine {
     /// Whether a message that quotes its values must pass [`CommandLine::reword`].
-    #[doc(hidden)]
     #[must_use]
     pub const fn needs_escapes(&self) -> bool {
         self.has_config_file || self.has_controls
@@ -93,7 +91,6 @@ impl CommandLine {
 
     /// A message that names only the flags that this command takes, and that quotes its values
     /// safely.
-    #[doc(hidden)]
     #[must_use]
     pub fn reword(&self, message: &dyn ToString) -> String {
         let mut message = message.to_string();

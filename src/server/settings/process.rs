@@ -42,7 +42,6 @@ pub fn raise_descriptor_limit() -> u64 {
 }
 
 /// Trades some speed for memory on a small node. Call it before any thread starts.
-#[doc(hidden)]
 pub fn fit_allocator(config: &Config) {
     if config.get(&settings::REQUEST_MEMORY) < MIN_REQUEST_MEMORY_BYTES {
         beachdb_env::os::keep_heap_small();

@@ -46,7 +46,7 @@ use crate::offline::etcd_dir::BelongsToEtcd;
 use crate::peers::LISTEN_NS;
 use beachdb_base::NodeId;
 use beachdb_node::Bootstrap;
-use beachdb_node::internal::handshake::Expectations;
+use beachdb_node::handshake::Expectations;
 use std::collections::BTreeMap;
 
 /// The steps of a start, in their order.

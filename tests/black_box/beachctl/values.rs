@@ -1,8 +1,8 @@
 //! Values as `beachctl` shows and takes them: JSON, raw text, binary on a terminal.
 
 use super::{Beachd, Ran, json_lines, on_terminal};
-use beachdb::base::access::AccessChange;
 use beachdb::client::{Client, ClientOptions};
+use beachdb_base::access::AccessChange;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 

@@ -1,7 +1,7 @@
 //! TCP as few clients use it: connections that fail before they are accepted, and urgent bytes.
 
 use crate::strangers::{greet, hello};
-use beachdb::proto::peer::{self, Lane, PeerFrame, PeerHello};
+use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use testkit::cluster::Cluster;

@@ -1,7 +1,7 @@
 //! Large deletes and transactions.
 
-use beachdb::base::batch::WriteBatch;
-use beachdb::base::limits::MAX_TXN_RANGE_KEYS;
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::MAX_TXN_RANGE_KEYS;
 use serde_json::{Value, json};
 use testkit::gateway::{b64, start};
 

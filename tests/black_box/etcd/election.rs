@@ -1,6 +1,6 @@
 //! The services Lock and Election.
 
-use beachdb::proto::{Request, Response};
+use beachdb_proto::{Request, Response};
 use serde_json::{Value, json};
 use testkit::gateway::{Http, b64, start, text};
 use testkit::wait_until;

@@ -4,7 +4,7 @@ use super::misbehaving::{
     DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, SETTINGS, frame, head_of, next_frame,
 };
 use crate::users::{guarded, token};
-use beachdb::base::batch::WriteBatch;
+use beachdb_base::batch::WriteBatch;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;

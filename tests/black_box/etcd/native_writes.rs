@@ -1,6 +1,6 @@
 //! What etcd's API shows of the writes of BeachDB's own protocol.
 
-use beachdb::base::batch::WriteBatch;
+use beachdb_base::batch::WriteBatch;
 use serde_json::json;
 use testkit::batch_of;
 use testkit::gateway::{Http, b64, number, start, text};

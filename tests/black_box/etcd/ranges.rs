@@ -3,7 +3,7 @@
 use super::misbehaving::{
     DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, frame, head_of,
 };
-use beachdb::base::batch::WriteBatch;
+use beachdb_base::batch::WriteBatch;
 use beachdb_etcd::messages::{
     DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, RangeRequest, RangeResponse,
     RangeStreamResponse, RequestOp, TxnRequest, TxnResponse, WatchCancelRequest,

@@ -5,7 +5,7 @@ use crate::certs::Authority;
 use crate::users::{as_user, guarded, token};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use beachdb::base::batch::WriteBatch;
+use beachdb_base::batch::WriteBatch;
 use beachdb_etcd::SnapshotFile;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -533,7 +533,7 @@ fn own_snapshot_keeps_logins() {
     for line in ["user add boss:sand", "user grant-role boss root"] {
         at_beachd(&daemon, &format!("{} {line}", login("root"))).expect(line);
     }
-    let delete = beachdb::base::access::AccessChange::Delete("root".into());
+    let delete = beachdb_base::access::AccessChange::Delete("root".into());
     as_user(daemon.listen, "root").change_users(&delete).expect("another admin exists");
 
     for name in ["first", "second"] {

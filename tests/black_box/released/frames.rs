@@ -5,11 +5,11 @@ use beachdb_base::lease::LeaseChange;
 use beachdb_base::{ClusterUid, LogIndex, NodeId};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::internal::{
+use beachdb_proto::peer::{self, PeerFrame, PeerMessage};
+use beachdb_proto::{
     ClusterIdentity, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_NOTICES, FEATURE_ROOM, FEATURE_STRAIN,
     FEATURE_TIMEOUTS, Notice, Pulse, Room, Strain,
 };
-use beachdb_proto::peer::{self, PeerFrame, PeerMessage};
 
 fn from_hex(rows: &str) -> Vec<u8> {
     let digits: String = rows.lines().collect();

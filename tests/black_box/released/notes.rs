@@ -3,9 +3,9 @@
 
 use super::Release;
 use crate::strangers::{greet, hello};
-use beachdb::base::ClusterUid;
-use beachdb::proto::ErrorCode;
-use beachdb::proto::peer::{self, PeerFrame};
+use beachdb_base::ClusterUid;
+use beachdb_proto::ErrorCode;
+use beachdb_proto::peer::{self, PeerFrame};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::Read;

@@ -3,8 +3,8 @@
 //! still contain `b/1` and `c/1`, and only the range deletes hide them.
 
 use super::{Contents, Release, assert_same, client, dump, read_manifest};
-use beachdb::base::backup::read_sections;
 use beachdb::engine::snapshot::SnapshotBody;
+use beachdb_base::backup::read_sections;
 use std::fs::File;
 use testkit::Daemon;
 

@@ -1,9 +1,9 @@
 //! `beachd restore --at REVISION`.
 
 use super::{HOUR, add_user, client, ctl_as, entries, keys_of, path_in, restore};
-use beachdb::base::txn::{Entry, OpResult, Txn, TxnOp};
-use beachdb::base::{LeaseId, SequenceNumber};
 use beachdb::client::Client;
+use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
+use beachdb_base::{LeaseId, SequenceNumber};
 use testkit::{Beachd, Daemon, refused, wait_until};
 
 /// The keys below `app/`, with their versions and leases.

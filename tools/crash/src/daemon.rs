@@ -73,8 +73,7 @@ pub fn serve(strike: Strike, arguments: Vec<OsString>) -> Result<(), String> {
     let (_, given) = Given::read(arguments).map_err(|e| e.to_string())?;
     let disk = strike.disk();
     let config = given.load(&*disk).map_err(|e| e.to_string())?;
-    let logging =
-        Logging::start(&config.log(), Arc::new(OsClock::new())).map_err(|e| e.to_string())?;
+    let logging = Logging::start(&config, Arc::new(OsClock::new())).map_err(|e| e.to_string())?;
     server::run(Reloader::new(given, config, logging, disk), None).map_err(|e| e.to_string())
 }
 

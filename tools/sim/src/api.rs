@@ -3,6 +3,7 @@
 use beachdb_base::hash::key_hash;
 use beachdb_base::{ReplicaId, change};
 use beachdb_node::{Action, EntryOutcome, Observed};
+use beachdb_proto::Reply;
 use beachdb_proto::Response;
 use beachdb_raft::message::{AppendOutcome, Body, SnapshotOutcome};
 use beachdb_raft::{Brief, Message, ProgressState, Trace};
@@ -17,9 +18,10 @@ const fn mix(hash: u64, word: u64) -> u64 {
 #[must_use]
 pub fn digest(effect: &Action) -> u64 {
     match effect {
-        Action::Reply { origin, response, .. } => {
+        Action::Reply { origin, reply: Reply::Done(response), .. } => {
             mix(mix(mix(1, origin.conn), origin.request_id), digest_response(response))
         }
+        Action::Reply { .. } => unreachable!("the witness has made a response of each reply"),
         Action::Send(message) => mix(2, digest_message(message)),
         Action::Observed(observed) => match observed {
             Observed::Raft(trace) => digest_trace(trace),
@@ -197,7 +199,7 @@ pub fn digest_message(message: &Message) -> u64 {
 pub fn describe(effect: &Action) -> String {
     match effect {
         Action::Send(message) => describe_message(message),
-        Action::Reply { origin, response, .. } => {
+        Action::Reply { origin, reply: Reply::Done(response), .. } => {
             format!("reply {}.{} {}", origin.conn, origin.request_id, describe_response(response))
         }
         Action::Observed(Observed::Applied { index, term, payload, outcome }) => {

@@ -2,7 +2,7 @@
 //! with and without it.
 
 use super::faults::Fault;
-use super::hooks::{LoopId, SimNode, Violation};
+use super::hooks::{LoopId, Node, Violation};
 use super::net::Net;
 use super::shape::{Begin, RunOptions};
 use beachdb_base::{Nanos, RegionId};
@@ -88,9 +88,12 @@ struct Records {
 
 impl Records {
     /// The node has taken a step. Returns a sentence if its role has changed.
-    fn stepped(&mut self, now: Nanos, node: &SimNode, actions: &[Action]) -> Option<String> {
+    fn stepped(&mut self, now: Nanos, node: &Node, actions: &[Action]) -> Option<String> {
         for action in actions {
-            if let Action::Reply { opcode, response, path, .. } = action {
+            if let Action::Reply {
+                opcode, reply: beachdb_proto::Reply::Done(response), path, ..
+            } = action
+            {
                 self.traffic.answered(now, (*opcode, response), path, || node.last_seq());
             }
         }
@@ -99,7 +102,7 @@ impl Records {
     }
 
     /// The node's part of a frame. `local` is the time on its own clock.
-    fn part(&mut self, now: Nanos, local: Nanos, node: &SimNode) -> Value {
+    fn part(&mut self, now: Nanos, local: Nanos, node: &Node) -> Value {
         let mut part = frame::node(node, local);
         part["requests"] = self.traffic.frame(now, 1);
         part
@@ -111,7 +114,7 @@ pub(super) struct Shot<'a> {
     /// The number of its node.
     pub number: u64,
     /// The node, unless it is down.
-    pub node: Option<&'a SimNode>,
+    pub node: Option<&'a Node>,
     /// The time on the node's own clock.
     pub local: Nanos,
     pub has_process: bool,
@@ -161,7 +164,7 @@ impl Film {
     }
 
     /// A node has taken a step.
-    pub(super) fn stepped(&mut self, now: Nanos, at: LoopId, node: &SimNode, effects: &[Action]) {
+    pub(super) fn stepped(&mut self, now: Nanos, at: LoopId, node: &Node, effects: &[Action]) {
         let (recorded_life, records) = self.nodes.entry((at.slot, at.region)).or_default();
         if *recorded_life != at.life {
             (*recorded_life, *records) = (at.life, Records::default());

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use crate::wire::ClientPort;
-pub use beachdb_node::testing::internal::SimNode;
+pub use beachdb_node::Node;
 
 /// Something that must never happen, happened.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -116,7 +116,7 @@ pub struct Step<'a> {
     /// Its region.
     pub region: RegionId,
     /// The node after the step.
-    pub node: &'a SimNode,
+    pub node: &'a Node,
     /// Its replica id.
     pub replica: ReplicaId,
     /// See [`LoopId::life`].

@@ -339,7 +339,7 @@ fn beachd(arguments: Vec<std::ffi::OsString>) -> ExitCode {
         Ok(loaded) => loaded,
         Err(problems) => return fail(&format!("{:?}", problems.0)),
     };
-    let logging = match Logging::start(&loaded.log(), Arc::new(OsClock::new())) {
+    let logging = match Logging::start(&loaded, Arc::new(OsClock::new())) {
         Ok(logging) => logging,
         Err(error) => return fail(&error),
     };

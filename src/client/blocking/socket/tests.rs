@@ -21,7 +21,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// A client that has shaken hands, and the other end.
 fn pair() -> (Socket, TcpStream, Session) {
     let disk = files(&["beach"]).disk;
-    let server = ServerTls::load(&disk, &identity("beach"), None).unwrap();
+    let server = ServerTls::load(&disk, &identity("beach"), None, &Default::default()).unwrap();
     let client = ClientTls::load(&disk, Some(Path::new("/ca.pem")), None, Some("beach.example"));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();

@@ -21,7 +21,7 @@ use crate::cluster::survey;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::{LogIndex, NodeId, RegionId};
-use beachdb_client::{AdminRequest, Client, RegionRequest, internal};
+use beachdb_client::{AdminRequest, Client, RegionRequest};
 use beachdb_proto::documents::{Document, Member, Members, Status};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -82,7 +82,7 @@ impl Anchor {
 }
 
 pub(super) fn status_at(session: &Session, address: &str) -> Result<Document<Status>, Failure> {
-    let text = internal::ask_node(session.options(&[address.to_owned()]), Client::status)?;
+    let text = beachdb_client::ask_node(session.options(&[address.to_owned()]), Client::status)?;
     printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATUS is {why}")))
 }
 

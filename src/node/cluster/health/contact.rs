@@ -4,9 +4,9 @@
 //! queues and the event loops of both nodes, as that of a request does.
 
 use super::samples::Samples;
-use crate::internal::TcpQuality;
+use crate::TcpQuality;
 use beachdb_base::Nanos;
-use beachdb_proto::internal::Pulse;
+use beachdb_proto::Pulse;
 
 /// The number of round trips that are kept, one for each pulse that this node sends.
 const SAMPLES: usize = 8;
@@ -37,7 +37,7 @@ pub(super) struct Contact {
 }
 
 /// A member in STATUS.
-#[derive(Debug, serde::Serialize)]
+#[derive(Clone, PartialEq, Debug, serde::Serialize)]
 pub(super) struct ContactStatus {
     node: u64,
     unanswered_ms: u64,

@@ -4,7 +4,7 @@
 //! state with the other follower's worst recent one, and the difference must be large.
 
 use crate::replica::lifecycle::Cause;
-use beachdb_proto::internal::Strain;
+use beachdb_proto::Strain;
 
 /// A follower is clearly better if it is better by this factor.
 const BETTER_BY: u64 = 4;

@@ -24,12 +24,12 @@
 //!   it.
 
 use crate::NodeState;
-use crate::internal::{OutgoingPulse, TcpQuality};
 use crate::replica::lifecycle::{Cause, Unhealthy};
 use crate::requests::Requests;
 use crate::requests::context::Context;
+use crate::{OutgoingPulse, TcpQuality};
 use beachdb_base::{Nanos, NodeId, ReplicaId, Term};
-use beachdb_proto::internal::{FEATURE_PULSES, Pulse, Room, Strain};
+use beachdb_proto::{FEATURE_PULSES, Pulse, Room, Strain};
 use beachdb_raft::Event;
 use contact::{Contact, ContactStatus};
 use fault::Fault;
@@ -85,8 +85,8 @@ pub(crate) struct Health {
 }
 
 /// The field `health` of STATUS.
-#[derive(Debug, serde::Serialize)]
-pub(crate) struct HealthStatus {
+#[derive(Clone, PartialEq, Debug, serde::Serialize)]
+pub struct HealthStatus {
     cause: Option<&'static str>,
     sends_clients_away: bool,
     lag_ms: u64,

@@ -26,7 +26,7 @@ use crate::requests::Requests;
 use crate::requests::context::Context;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::{LogIndex, Nanos, NodeId, ReplicaId, Term};
-use beachdb_proto::internal::Pulse;
+use beachdb_proto::Pulse;
 use beachdb_raft::{Event, FollowerStatus, ProgressState};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

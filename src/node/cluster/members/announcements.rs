@@ -15,23 +15,12 @@ use std::mem::discriminant;
 /// The names and addresses that are not in the roster yet.
 #[derive(Debug, Default)]
 pub(crate) struct Announcements {
-    own_name: Option<String>,
-    keeps_address: bool,
     is_published: bool,
     /// The requests of followers to this leader: at most one name and one address of each.
     requested: Vec<RosterChange>,
 }
 
 impl Announcements {
-    pub fn set_name(&mut self, name: String) {
-        self.own_name = Some(name);
-        self.is_published = false;
-    }
-
-    pub const fn keep_address(&mut self) {
-        self.keeps_address = true;
-    }
-
     /// Takes a PROPOSE without a number, which may have the sender's name or address. Returns
     /// whether a request waits.
     pub(super) fn take_request(
@@ -70,14 +59,14 @@ impl Announcements {
     /// The roster may have changed.
     pub(super) fn note_published(&mut self, cx: &Context) {
         if self.is_due(cx) {
-            self.is_published = self.own_changes(cx).is_empty();
+            self.is_published = Self::own_changes(cx).is_empty();
         }
     }
 
     /// Sends a follower's changes to the leader. Returns the changes that a leader proposes.
     pub(super) fn round(&mut self, cx: &mut Context) -> Vec<RosterChange> {
         self.note_published(cx);
-        let mut changes = if self.is_due(cx) { self.own_changes(cx) } else { Vec::new() };
+        let mut changes = if self.is_due(cx) { Self::own_changes(cx) } else { Vec::new() };
         let requested = std::mem::take(&mut self.requested);
         if !cx.replica.leads() {
             for change in changes {
@@ -92,10 +81,10 @@ impl Announcements {
         changes
     }
 
-    fn own_changes(&self, cx: &Context) -> Vec<RosterChange> {
+    fn own_changes(cx: &Context) -> Vec<RosterChange> {
         let (member, rows) = (cx.replica.id(), cx.replica.rows());
         let mut steps = Vec::new();
-        if let Some(name) = &self.own_name
+        if let Some(name) = &cx.replica.config().name
             && rows.roster().get(member).is_none_or(|entry| entry.name != *name)
         {
             steps.push(RosterStep::Name(name.clone()));
@@ -106,7 +95,7 @@ impl Announcements {
         let own = cx.replica.raft().membership().replica(member);
         if own.is_some_and(|own| rows.roster().peer_address(own) != address)
             && RosterChange::is_valid_name(address)
-            && !self.keeps_address
+            && !cx.replica.config().keeps_address
             && rows.numbers_keys_only()
         {
             steps.push(RosterStep::Address(address.clone()));

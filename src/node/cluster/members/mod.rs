@@ -31,7 +31,7 @@ use beachdb_base::address::Address;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Member, Nanos, NodeId, ReplicaId};
 use beachdb_proto::ErrorCode;
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_raft::{self as raft, Change, Event, Raft};
 use probes::Probes;
 
@@ -58,10 +58,6 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub const fn announcements_mut(&mut self) -> &mut Announcements {
-        &mut self.announcements
-    }
-
     /// Probes the running node at `address` for an operator.
     ///
     /// The probe runs even if the number belongs to a silent member. So `beachctl member replace`

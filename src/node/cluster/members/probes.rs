@@ -72,7 +72,7 @@ impl Probes {
     ) {
         self.last_token += 1;
         let token = self.last_token;
-        cx.out.push(Action::Introduce { token, node, address: address.to_owned() }.into());
+        cx.out.push(Action::Introduce { token, node, address: address.to_owned() });
         self.in_flight.push(Probe { token, node, address: address.to_owned(), ticket, purpose });
     }
 

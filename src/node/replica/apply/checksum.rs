@@ -9,7 +9,7 @@
 
 use beachdb_base::hash::key_hash;
 use beachdb_base::{LogIndex, SequenceNumber};
-use beachdb_proto::internal::{Digest, Mark};
+use beachdb_proto::{Digest, Mark};
 use beachdb_raft::Entry;
 use std::collections::VecDeque;
 

@@ -12,7 +12,7 @@ use beachdb_base::batch::{BatchError, BatchRef};
 use beachdb_base::region::{KeyRange, Misplaced};
 use beachdb_base::txn::{Txn, TxnOp, TxnRef};
 use beachdb_base::{LogIndex, SequenceNumber};
-use beachdb_proto::internal::History;
+use beachdb_proto::History;
 use beachdb_raft::Entry;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -37,7 +37,7 @@ pub(crate) struct DecodedTxn {
     places: Vec<Range<usize>>,
     /// The memory of the outline.
     pub bytes: usize,
-    /// As in [`TxnCommand`](beachdb_proto::internal::TxnCommand).
+    /// As in [`TxnCommand`](beachdb_proto::TxnCommand).
     pub is_paged: bool,
 }
 

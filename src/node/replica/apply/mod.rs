@@ -28,7 +28,6 @@ use crate::replica::Phase;
 use crate::replica::apply::txn_facts::Decision;
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
-use crate::replica::log_store::LogError;
 use crate::replica::machine::Compacted;
 use crate::replica::machine::{Capacity, ReadFault};
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
@@ -48,6 +47,8 @@ use beachdb_engine::{FrozenSize, WriteRoom};
 use beachdb_env::{Completion, Lane};
 use beachdb_raft::Persist;
 use beachdb_raft::{Entry, Role};
+use beachdb_raft::{LogStore, LogView};
+use beachdb_raft_log::RaftLogError;
 use bytes::Bytes;
 use change_buffer::ChangeBuffer;
 use checksum::Checksum;
@@ -506,9 +507,9 @@ impl Applier {
         }
 
         // A disk that cannot read back what it has acknowledged is fatal.
-        let read = done.output.downcast::<Result<Vec<Entry>, LogError>>();
+        let read = done.output.downcast::<Result<Vec<Entry>, RaftLogError>>();
         let read = *read.expect("the replay job's output");
-        read.map(Some).map_err(|e| FatalError { what: "replay of the log", source: e.0 })
+        read.map(Some).map_err(|e| FatalError::new("replay of the log", e))
     }
 
     /// Handles a finished read of condition keys. Returns the waiting entries if the first one can

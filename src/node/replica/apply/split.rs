@@ -30,6 +30,7 @@ use beachdb_base::region::{KeysChange, Split};
 use beachdb_base::txn::Change;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_env::{Completion, Lane};
+use beachdb_raft::LogView;
 
 /// For this many election timeouts, the child's first leader campaigns once per heartbeat. The
 /// other replicas start a moment later.
@@ -147,7 +148,7 @@ impl Splitting {
                 self.created = index;
                 self.waiting = None;
                 if !beachdb_base::planted!(ChildStartLost) {
-                    step.out.push(Action::StartRegion(region).into());
+                    step.out.push(Action::StartRegion(region));
                 }
                 Ok(None)
             }

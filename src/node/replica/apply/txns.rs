@@ -343,12 +343,12 @@ pub(crate) struct EntryState<'a> {
 
 impl<'a> EntryState<'a> {
     pub fn of(core: &'a Core, recent: &'a ChangeBuffer) -> Self {
-        let Core { machine, replicated, max_tombstones, .. } = core;
+        let Core { machine, replicated, config, .. } = core;
         Self {
             machine: &**machine,
             rows: replicated,
             recent: Some(recent),
-            max_tombstones: *max_tombstones,
+            max_tombstones: config.max_tombstones,
         }
     }
 

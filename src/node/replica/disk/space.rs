@@ -52,12 +52,10 @@
 //! reserve has room for terms and votes. Otherwise no node would lead and accept deletes.
 
 use super::data_dir::{LiveFiles, may_come_from_loss};
-use crate::internal::Output;
 use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::data_dir::{DataDir, DirReport};
 use crate::replica::jobs::JobOwner;
-use crate::replica::log_store::Log;
 use crate::replica::raft::unapplied_entries;
 use crate::{Action, FatalError};
 use beachdb_base::batch::BatchRef;
@@ -68,6 +66,8 @@ use beachdb_engine::WriteRoom;
 use beachdb_env::{Completion, Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::message::Append;
 use beachdb_raft::{Entry, IoId};
+use beachdb_raft::{LogStore, LogView};
+use beachdb_raft_log::RaftLog;
 use std::path::Path;
 
 /// When a write refused for lack of space should be tried again.
@@ -486,7 +486,7 @@ impl Space {
     /// Raft wants a term or a vote to be durable.
     pub fn hard_state_submitted(&mut self, core: &mut Core, io: IoId) {
         self.hard_state = Some(io);
-        self.use_log_reserve(&mut *core.log);
+        self.use_log_reserve(&mut core.log);
     }
 
     /// Called every tick: measures the free space once a second.
@@ -603,7 +603,7 @@ impl Space {
 
     /// If the log is full, lets it use its reserve at once. The caller proposes only deletes, or
     /// entries that deletes depend on.
-    pub fn use_log_reserve(&mut self, log: &mut Log) {
+    pub fn use_log_reserve(&mut self, log: &mut RaftLog) {
         if self.log_full {
             log.use_reserve();
             self.log_retry_at = Nanos::ZERO;
@@ -612,12 +612,12 @@ impl Space {
 
     /// Stops the node after a fatal error. If a lost directory may explain the error, a check of
     /// the directory comes first.
-    pub fn fail(&mut self, core: &mut Core, now: Nanos, fatal: FatalError, out: &mut Vec<Output>) {
+    pub fn fail(&mut self, core: &mut Core, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
         if self.has_data_dir && may_come_from_loss(&fatal) {
             self.data_dir.suspect(now, fatal);
             return self.submit_check(core);
         }
         core.phase = Phase::Stopped;
-        out.push(Action::Fatal(fatal).into());
+        out.push(Action::Fatal(fatal));
     }
 }

@@ -1,6 +1,6 @@
 //! The state machine: the state to which the log is applied, and from which reads are served.
 //! [`EngineMachine`](crate::EngineMachine) is the real one, and
-//! [`MapMachine`](crate::testing::MapMachine) is its model in a `BTreeMap`.
+//! the unit tests have its model in a `BTreeMap`.
 //!
 //! Each trait is one job of the machine. All calls run on the event loop and never block. Work that
 //! needs the disk becomes a job.
@@ -34,6 +34,7 @@ use beachdb_engine::{
 use beachdb_env::{Completion, Job, JobOutput};
 use beachdb_raft::message::SnapshotMeta;
 use bytes::Bytes;
+use std::any::Any;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -47,13 +48,13 @@ pub(crate) type FrozenReader =
     Box<dyn Fn(&[u8], SequenceNumber) -> Result<Option<VersionedValue>, ReadFault> + Send>;
 
 /// A whole state machine.
-pub(crate) trait Machine:
-    Capacity + Scanner + Prefetcher + Writer + Transfer + Files + Tunable + Inspect
+pub trait Machine:
+    Any + Send + Capacity + Scanner + Prefetcher + Writer + Transfer + Files + Tunable + Inspect
 {
 }
 
 /// How far the machine has applied the log, and which states it can read.
-pub(crate) trait Progress {
+pub trait Progress {
     /// The last applied entry; (0, 0) before the first.
     fn applied(&self) -> (LogIndex, Term);
     /// The last entry that a restart would find applied without the log.
@@ -68,7 +69,7 @@ pub(crate) trait Progress {
 }
 
 /// Whether the machine can take more changes.
-pub(crate) trait Capacity {
+pub trait Capacity {
     /// Whether more may be applied now.
     fn room(&self) -> WriteRoom;
     /// How much writers should be slowed down, because of pending flushes and compactions.
@@ -86,7 +87,7 @@ pub(crate) trait Capacity {
 }
 
 /// Reads of single keys.
-pub(crate) trait Reader: Progress {
+pub trait Reader: Progress {
     /// Reads a key as of `at` (`None` = now).
     fn get(
         &self,
@@ -122,7 +123,7 @@ pub(crate) trait Reader: Progress {
 }
 
 /// Reads of ranges and of changes.
-pub(crate) trait Scanner: Reader {
+pub trait Scanner: Reader {
     /// Reads a bounded slice of a range.
     fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault>;
     /// The same, with the version of each key.
@@ -145,7 +146,7 @@ pub(crate) trait Scanner: Reader {
 }
 
 /// Lookups of the keys that entries need, before they are applied.
-pub(crate) trait Prefetcher {
+pub trait Prefetcher {
     /// Whether a lookup can need the disk.
     fn may_read_disk(&self) -> bool;
     /// The job that looks up keys which are needed soon; `None` if there is nothing to read. Its
@@ -157,7 +158,7 @@ pub(crate) trait Prefetcher {
 }
 
 /// Which old versions the machine keeps.
-pub(crate) trait Retention: Progress {
+pub trait Retention: Progress {
     /// Holds the present state readable under the returned sequence number until it is released as
     /// often as it was taken.
     fn snapshot(&mut self) -> SequenceNumber;
@@ -185,7 +186,7 @@ pub(crate) trait Retention: Progress {
 }
 
 /// The changes of committed entries.
-pub(crate) trait Writer: Retention + Background {
+pub trait Writer: Retention + Background {
     /// Applies the next entry: `index` is one more than [`Progress::applied`]'s. The call never
     /// refuses, and never reads a clock. Every operation gets the next sequence number: first those
     /// of `user`, then the changes of rows under the reserved prefix. A duplicate or refused write
@@ -238,7 +239,7 @@ pub(crate) trait Writer: Retention + Background {
 }
 
 /// Snapshots for other replicas, and from them.
-pub(crate) trait Transfer {
+pub trait Transfer {
     /// Pins the durable state, to be sent to another replica; `None` if there is none, or if its
     /// description would be too large for any replica (the machine logs it). `membership` is the
     /// one in force at [`Progress::durable_applied`], with the index of the entry that set it.
@@ -266,7 +267,7 @@ pub(crate) trait Transfer {
 }
 
 /// An operator's work on the machine's files.
-pub(crate) trait Files {
+pub trait Files {
     /// The work that makes a checkpoint of what is durable, in `dir`; `None`: this machine has no
     /// files.
     fn checkpoint(&mut self, dir: PathBuf, origin: Origin) -> Option<CheckpointWork>;
@@ -284,7 +285,7 @@ pub(crate) trait Files {
 }
 
 /// Flushes and compactions.
-pub(crate) trait Background {
+pub trait Background {
     /// Freezes what is applied, so that flushes from here on bring
     /// [`Progress::durable_applied`] at least to it.
     fn freeze(&mut self);
@@ -302,7 +303,7 @@ pub(crate) trait Background {
 }
 
 /// The settings that change while the machine runs.
-pub(crate) trait Tunable {
+pub trait Tunable {
     /// Changes the memory for what is read from the disk, in the background.
     fn set_cache_bytes(&mut self, bytes: u64);
     /// Changes the size at which applied changes are flushed.
@@ -320,7 +321,7 @@ pub(crate) trait Tunable {
 }
 
 /// What the machine reports about itself.
-pub(crate) trait Inspect {
+pub trait Inspect {
     /// The present rows under the reserved prefix, by ascending key, without the attachments of
     /// leases. Blocks on the disk, so it is called only at open.
     fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault>;

@@ -10,7 +10,6 @@
 
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
-use crate::replica::log_store::LogError;
 use crate::replica::snapshots::log_retention::LogRetention;
 use crate::replica::snapshots::send::Sender;
 use crate::replica::step::Step;
@@ -18,6 +17,8 @@ use beachdb_base::{LogIndex, ReplicaId};
 use beachdb_env::{Completion, JobId, Lane};
 use beachdb_raft as raft;
 use beachdb_raft::{Entry, IoId, Persist, Role};
+use beachdb_raft::{LogStore, LogView};
+use beachdb_raft_log::RaftLogError;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The end of the durable part of the present log.
@@ -116,7 +117,7 @@ impl Fetches {
         let Fetch { to, session, lo } = self.0.remove(&done.id).expect("every fetch is kept");
         let read = *done
             .output
-            .downcast::<Result<Vec<Entry>, LogError>>()
+            .downcast::<Result<Vec<Entry>, RaftLogError>>()
             .expect("the output of a read of the log");
         let entries = match read {
             Ok(entries) => Some(entries),
@@ -137,7 +138,7 @@ fn unreadable(
     sender: &mut Sender,
     lo: LogIndex,
     to: ReplicaId,
-    error: &LogError,
+    error: &RaftLogError,
 ) {
     if lo < core.log.first_index() || core.raft.role() != Role::Leader {
         return;

@@ -1,8 +1,6 @@
 //! [`RaftIo`]: carries out Raft's writes to the log and its messages, and records its role.
 
-use crate::internal::Output;
 use crate::replica::core::Core;
-use crate::replica::log_store::Log;
 use crate::replica::step::{RoleChange, Step};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::SLOW_SYNC_NS;
@@ -11,6 +9,8 @@ use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_raft::message::Body;
 use beachdb_raft::{Action, DurableGroup, Entry, Event, IoId, Message, Persist, Role};
+use beachdb_raft::{LogStore, LogView};
+use beachdb_raft_log::RaftLog;
 use fetch::Durable;
 use outbox::{Outbox, PeerCounters};
 use peers::Peers;
@@ -55,7 +55,7 @@ impl RaftIo {
     pub fn step(&mut self, core: &mut Core, now: Nanos, event: Event) -> Vec<Action> {
         self.quorum_path.note_event(&event);
         let mut actions = std::mem::take(&mut self.actions);
-        core.raft.step(now, event, &*core.log, &mut actions);
+        core.raft.step(now, event, &core.log, &mut actions);
         actions
     }
 
@@ -64,7 +64,7 @@ impl RaftIo {
         self.actions = actions;
     }
 
-    pub fn persist(&mut self, log: &mut Log, persist: Persist) {
+    pub fn persist(&mut self, log: &mut RaftLog, persist: Persist) {
         self.durable.submitted(&persist);
         log.submit(persist);
     }
@@ -92,7 +92,7 @@ impl RaftIo {
     }
 
     /// Sends a message that promises nothing about the log.
-    pub fn send_now(&mut self, message: Message, out: &mut Vec<Output>) {
+    pub fn send_now(&mut self, message: Message, out: &mut Vec<crate::Action>) {
         let term = message.term;
         self.outbox.send(message, None, term, out);
     }

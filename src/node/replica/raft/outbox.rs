@@ -21,7 +21,6 @@
 //! The outbox does not keep messages in order, and neither does the network. It knows no addresses.
 
 use crate::Action;
-use crate::internal::Output;
 use beachdb_base::{ReplicaId, Term};
 use beachdb_raft::{IoId, Message};
 use std::collections::VecDeque;
@@ -78,12 +77,12 @@ impl Outbox {
         message: Message,
         after: Option<IoId>,
         term: Term,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action>,
     ) {
         let gate = after.filter(|io| *io > self.durable);
         let Some(after) = gate.filter(|_| !beachdb_base::planted!(OutboxIgnoresGates)) else {
             self.counters.sent += 1;
-            out.push(Action::Send(message).into());
+            out.push(Action::Send(message));
             return;
         };
         self.make_room(message.to);
@@ -107,12 +106,12 @@ impl Outbox {
     }
 
     /// Everything up to `io` is durable; `term` is the one now.
-    pub fn persisted(&mut self, io: IoId, term: Term, out: &mut Vec<Output>) {
+    pub fn persisted(&mut self, io: IoId, term: Term, out: &mut Vec<Action>) {
         self.durable = self.durable.max(io);
         while let Some(gated) = self.gated.pop_front_if(|gated| gated.after <= self.durable) {
             if gated.term == term {
                 self.counters.sent += 1;
-                out.push(Action::Send(gated.message).into());
+                out.push(Action::Send(gated.message));
             } else {
                 self.counters.dropped_stale += 1;
             }
@@ -141,9 +140,9 @@ mod tests {
         Message { from: replica(1), to: replica(to), term: Term(term), body }
     }
 
-    fn sent(out: &mut Vec<Output>) -> Vec<(u64, u64)> {
+    fn sent(out: &mut Vec<Action>) -> Vec<(u64, u64)> {
         let take = |effect| match effect {
-            Output::Other(Action::Send(message)) => (message.to.node.0, message.term.0),
+            Action::Send(message) => (message.to.node.0, message.term.0),
             other => panic!("{other:?}"),
         };
         out.drain(..).map(take).collect()

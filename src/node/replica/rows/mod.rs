@@ -63,10 +63,10 @@ use beachdb_base::{
 };
 use beachdb_engine::Applied;
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{
     ConditionFailed, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Registered, Response,
 };
+use beachdb_proto::{Refusal, Reply};
 use bytes::Bytes;
 use std::borrow::Borrow;
 
@@ -763,7 +763,6 @@ impl Replicated {
     }
 
     /// The next history, which keeps this one's lead over the revision clock.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_lead(&self, next: NewHistory) -> NewHistory {
         next.after(self.history_from, self.history_clock)

@@ -9,7 +9,7 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Misplaced, Region};
 use beachdb_base::{LogIndex, RegionId, Term};
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
 /// The error for a request whose keys belong to several regions.

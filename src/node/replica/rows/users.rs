@@ -29,8 +29,8 @@ use beachdb_base::access::{
 use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
 use beachdb_base::region::KeyRange;
 use beachdb_base::{InternalOp, LogIndex};
-use beachdb_proto::internal::{ListedUser, UserList};
 use beachdb_proto::text;
+use beachdb_proto::{ListedUser, UserList};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

@@ -32,6 +32,8 @@ use crate::replica::disk::space::Space;
 use crate::replica::step::Step;
 use crate::{Action, Observed};
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
+use beachdb_raft::LogStore;
+use beachdb_raft::LogView;
 use beachdb_raft::ProgressState;
 use std::collections::BTreeMap;
 
@@ -206,7 +208,7 @@ impl LogRetention {
         core.log.release_to(to);
         if core.config.observe && core.log.first_index() > before {
             let index = core.log.first_index().prev();
-            step.out.push(Action::Observed(Observed::Released { index }).into());
+            step.out.push(Action::Observed(Observed::Released { index }));
         }
     }
 }

@@ -169,7 +169,7 @@ impl Receiver {
         core.read_faults.forget();
         log::info!("snapshot: installed entry={index} term={term}");
         if core.config.observe {
-            step.out.push(Action::Observed(Observed::Installed { index, term }).into());
+            step.out.push(Action::Observed(Observed::Installed { index, term }));
         }
 
         let reply = self.installing.take().map(|Installing { id, session, .. }| {

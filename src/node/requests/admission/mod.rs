@@ -42,7 +42,7 @@
 //! - Watches are not in the queue, because they wait for changes and not for the node. They have
 //!   limits of their own, and neither their number nor their time affects other requests.
 
-use crate::internal::Output;
+use crate::Action;
 use crate::replica::apply::decoded::DecodedTxn;
 use crate::requests::admission::fair_queue::{Requester, UserId};
 use crate::requests::reads::size::ReadSize;
@@ -52,7 +52,7 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Cause, Command, Refusal, Reply, found_bytes};
+use beachdb_proto::{Cause, Command, Refusal, Reply, found_bytes};
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 use std::sync::Arc;
 
@@ -652,16 +652,16 @@ impl Admission {
         now: Nanos,
         arrival: &Arrival,
         reply: Reply,
-        out: &mut Vec<Output>,
+        out: &mut Vec<Action>,
     ) {
         let origin = arrival.origin;
         let opcode = arrival.opcode;
         self.count_reply(opcode, reply.code());
-        out.push(Output::Reply { origin, opcode, reply, path: arrival.path(now) });
+        out.push(Action::Reply { origin, opcode, reply, path: arrival.path(now) });
     }
 
     /// Answers a request, unless it was answered before or its connection is closed.
-    pub fn reply(&mut self, now: Nanos, ticket: &Ticket, reply: Reply, out: &mut Vec<Output>) {
+    pub fn reply(&mut self, now: Nanos, ticket: &Ticket, reply: Reply, out: &mut Vec<Action>) {
         if !self.unanswered.remove(ticket.origin, ticket.number) {
             return;
         }
@@ -683,7 +683,7 @@ impl Admission {
 
         let origin = ticket.origin;
         let opcode = ticket.opcode;
-        out.push(Output::Reply { origin, opcode, reply, path });
+        out.push(Action::Reply { origin, opcode, reply, path });
     }
 
     /// Removes a request from the queue when its work is done, and counts it as served.
@@ -712,7 +712,7 @@ impl Admission {
     }
 
     /// Answers a request, and removes it from the queue.
-    pub fn end(&mut self, now: Nanos, ticket: &Ticket, reply: Reply, out: &mut Vec<Output>) {
+    pub fn end(&mut self, now: Nanos, ticket: &Ticket, reply: Reply, out: &mut Vec<Action>) {
         self.reply(now, ticket, reply, out);
         self.finish(ticket);
     }
@@ -885,7 +885,7 @@ mod tests {
         let late = arrival(1, 7);
         let refused = admission.admit(Nanos(3_000), &late).unwrap_err();
         admission.reply_unadmitted(Nanos(3_000), &late, refused.into(), &mut out);
-        let Output::Reply { path, .. } = &out[0] else { panic!("{out:?}") };
+        let Action::Reply { path, .. } = &out[0] else { panic!("{out:?}") };
         assert_eq!((path.of(Stage::Parse), path.total(), path.request_bytes()), (3_000, 3_000, 10));
     }
 

@@ -16,7 +16,7 @@
 //! Sequence numbers and leases belong to one region. A client that does not know regions must not
 //! carry them to another one.
 
-use crate::internal::Output;
+use crate::Action;
 use crate::replica::Replica;
 use crate::replica::rows::regions::cross_region;
 use crate::requests::admission::{Arrival, Ticket};
@@ -24,7 +24,7 @@ use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;
 use beachdb_base::region::{Misplaced, Region};
 use beachdb_base::{LogIndex, RegionId, SequenceNumber};
-use beachdb_proto::internal::{Command, Operation, Refusal, Reply};
+use beachdb_proto::{Command, Operation, Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, RegionsReply, Response};
 use std::collections::BTreeSet;
 
@@ -145,7 +145,7 @@ pub(crate) fn check_watch_region(
 pub(crate) fn complete_moved(cx: &mut Context, first: usize) {
     let mut actions = std::mem::take(&mut cx.out);
     for action in &mut actions[first..] {
-        if let Output::Reply { origin, opcode, reply: Reply::Refused(refusal), .. } = action
+        if let Action::Reply { origin, opcode, reply: Reply::Refused(refusal), .. } = action
             && let Some(owner) = &refusal.error.owner
             && owner.epoch == 0
         {

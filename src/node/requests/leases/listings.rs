@@ -18,8 +18,8 @@ use crate::requests::reads::fault_code;
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::{Completion, Lane};
-use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, LeaseReply, Response};
+use beachdb_proto::{Refusal, Reply};
 
 /// The long reads of leases. One of them runs at a time.
 #[derive(Debug, Default)]

@@ -22,7 +22,7 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{self, ID_BASES, LeaseChange};
 use beachdb_base::txn::Txn;
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo};
 
 pub mod listings;

@@ -35,7 +35,7 @@ use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos, Term};
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseReply, Response};
 use std::collections::{BTreeSet, VecDeque};
 

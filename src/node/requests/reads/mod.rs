@@ -21,8 +21,8 @@
 //! until the node has applied everything that it knows to be committed.
 
 use self::disk::{DiskReads, Parked};
+use crate::Action;
 use crate::NodeConfig;
-use crate::internal::Output;
 use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::machine::{DiskRead, Lookup, ReadFault, Versioned};
 use crate::requests::admission::fair_queue::FairQueue;
@@ -44,8 +44,8 @@ use beachdb_base::trace::Stage;
 use beachdb_base::txn::TxnResult;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
 use beachdb_env::Completion;
-use beachdb_proto::internal::{Refusal, Reply, found_bytes};
 use beachdb_proto::{ErrorCode, MultiGetReply, MultiGetRequest, Response, ScanRequest};
+use beachdb_proto::{Refusal, Reply, found_bytes};
 use beachdb_raft::ReadId;
 use next_leader::NextLeader;
 use scans::{ScanPlan, Scans};
@@ -598,8 +598,8 @@ impl Reads {
 }
 
 /// The bytes of the values that an action carries.
-pub(super) fn value_bytes(action: &Output) -> usize {
-    let Output::Reply { reply: Reply::Done(response), .. } = action else { return 0 };
+pub(super) fn value_bytes(action: &Action) -> usize {
+    let Action::Reply { reply: Reply::Done(response), .. } = action else { return 0 };
     found_bytes(response)
 }
 

@@ -10,8 +10,8 @@ use crate::types::FEATURE_LARGE_TXNS;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_TXN_READS};
 use beachdb_base::txn::TxnRef;
-use beachdb_proto::internal::{Refusal, TxnCommand};
 use beachdb_proto::{Effect, ErrorCode};
+use beachdb_proto::{Refusal, TxnCommand};
 
 pub(crate) fn admit(
     cx: &mut Context,
@@ -63,7 +63,7 @@ pub(crate) fn admit(
         }
         _ => {
             let mut places = Vec::new();
-            encoded = WriteBatch::txn_entry_with_places(&txn, is_large && !is_demoted, &mut places)
+            encoded = WriteBatch::txn_entry(&txn, is_large && !is_demoted, &mut places)
                 .map_err(invalid)?;
             if let Some(batch) = batch.filter(|batch| batch.client_id() != 0) {
                 encoded.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());

@@ -59,8 +59,8 @@ use beachdb_base::limits::{
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, Lane};
-use beachdb_proto::internal::{Refusal, WatchCommand};
 use beachdb_proto::{self as proto, ErrorCode, Response};
+use beachdb_proto::{Refusal, WatchCommand};
 use catch_up::CatchUp;
 use linked::LinkedChanges;
 use pacing::Pacing;

@@ -24,7 +24,7 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode};
 
 /// About the time until the followers report their room again.

@@ -41,7 +41,7 @@ use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteRoom};
 use beachdb_proto as proto;
 use beachdb_proto::Opcode;
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::Refusal;
 use std::collections::BTreeMap;
 
 /// Held writes wait this much longer, so that they form a group. A sync for each one would cost

@@ -2,7 +2,8 @@
 
 use super::MapMachine;
 use crate::machine_tests::{Kind, Place};
-use crate::{EngineMachine, ReadFault, StateMachine};
+use crate::replica::machine::*;
+use crate::{EngineMachine, ReadFault};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, ChangesOf};
 use beachdb_base::{

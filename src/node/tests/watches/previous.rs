@@ -14,8 +14,7 @@ fn with_values(values: &[(&str, &str)]) -> (World, u64) {
 
 fn watch(world: &mut World, conn: u64, from: u64, deadline_ms: u64) -> Origin {
     let origin = Origin { conn, request_id: from };
-    world.driver.node.include_previous(origin);
-    world.driver.request(origin, all(from, 0), deadline_ms);
+    world.driver.submit(origin, all(from, 0), deadline_ms, with_previous);
     world.driver.settle();
     origin
 }
@@ -90,8 +89,7 @@ fn watches_of_different_keys_share_a_job() {
     world.sim.jobs.hold(Lane::Read, true);
     let origins = (1..=50).map(|request_id| Origin { conn: 2, request_id });
     for (origin, key) in origins.clone().zip(&names) {
-        world.driver.node.include_previous(origin);
-        world.driver.request(origin, Key::of(key).from(last + 1, 0), 10_000);
+        world.driver.submit(origin, Key::of(key).from(last + 1, 0), 10_000, with_previous);
         world.driver.settle();
     }
     // The first watch has started a job alone.

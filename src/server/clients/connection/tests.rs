@@ -2,53 +2,41 @@ use super::binary::FIRST_WINDOW;
 use super::input::SPARE_BYTES;
 use super::text::INLINE_ID;
 use super::*;
+use crate::testing::{FakeHost, Recorder};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, MAX_CONNECTION_IN_FLIGHT, MAX_FRAME_BYTES,
     MIN_REQUEST_MEMORY_BYTES,
 };
-use beachdb_proto::Request;
 use beachdb_proto::frame::{Decoded, FLAG_NO_CRC};
+use beachdb_proto::{Command, Request};
 use bytes::Bytes;
+use std::ops::Range;
 
 const NOW: Nanos = Nanos(1_000_000_000);
 const TIMEOUTS: Timeouts = Timeouts { idle: 60_000_000_000, frame: 10_000_000_000 };
 
-/// A `Sink` that records the requests. The first flag is true for a client that must
-/// log in first. With the second one, every request is refused at once.
-#[derive(Default)]
-struct Asked(Vec<(u64, String)>, bool, bool);
+/// The id of each request, and what it asks for.
+type TestHost = FakeHost<Vec<(u64, String)>>;
 
-impl Sink for Asked {
-    fn request(&mut self, incoming: Incoming<'_>) {
-        let what = match incoming.request {
+impl Recorder for Vec<(u64, String)> {
+    fn request(&mut self, id: u64, request: Request<'_>, _: Range<Nanos>, _: usize) {
+        let what = match request {
             Request::Get { key, .. } => format!("get {}", key.escape_ascii()),
             Request::Write { batch, .. } => format!("write {} ops", batch.len()),
             other => other.opcode().name().to_ascii_lowercase(),
         };
-        self.0.push((incoming.request_id, what));
+        self.push((id, what));
     }
 
-    fn is_stranger(&self) -> bool {
-        self.1
-    }
-
-    fn has_refused(&self, _: u64) -> bool {
-        self.2
-    }
-
-    fn is_own_name(&self, name: &str) -> bool {
-        name == "own"
-    }
-
-    fn metrics(&self) -> String {
-        "tides 2".into()
+    fn command(&mut self, command: Command<'_>) {
+        self.push((command.id, command.operation.opcode().name().to_ascii_lowercase()));
     }
 }
 
-fn connect(loopback: bool) -> (Connection, Asked) {
-    (Connection::new(NOW, loopback), Asked::default())
+fn connect(loopback: bool) -> (Connection, TestHost) {
+    (Connection::new(NOW, loopback), TestHost::default())
 }
 
 fn get(id: u64, key: &[u8]) -> Vec<u8> {
@@ -96,34 +84,34 @@ fn binary(connection: &Connection) -> &Binary {
 }
 
 fn pong(connection: &mut Connection, id: u64) {
-    connection.reply(NOW, Opcode::Ping, id, &Response::Pong);
+    connection.deliver(NOW, Opcode::Ping, id, Response::Pong.into());
 }
 
 #[test]
 fn requests_come_out_the_same_however_the_bytes_are_cut() {
     let stream = [get(1, b"a"), put(2, &[7; 5_000]), get(3, b"b"), get(4, b"c")].concat();
     for cut in [1, 2, 7, 23, 24, 25, 100, 5_000, stream.len()] {
-        let (mut c, mut asked) = connect(false);
+        let (mut c, mut host) = connect(false);
         for piece in stream.chunks(cut) {
             assert!(c.wants_bytes());
-            c.receive(NOW, piece, &mut asked);
+            c.feed(NOW, piece, &mut host);
         }
-        let ids: Vec<u64> = asked.0.iter().map(|(id, _)| *id).collect();
+        let ids: Vec<u64> = host.asked.iter().map(|(id, _)| *id).collect();
         assert_eq!(ids, [1, 2, 3, 4], "cut {cut}");
-        assert_eq!(asked.0[1].1, "write 1 ops");
+        assert_eq!(host.asked[1].1, "write 1 ops");
         assert_eq!((c.held_bytes(), c.input.capacity()), (0, 0), "idle connections hold nothing");
     }
 }
 
 #[test]
 fn memory_grows_with_the_bytes_that_came_and_not_with_the_length_that_was_announced() {
-    let (mut c, mut asked) = connect(false);
+    let (mut c, mut host) = connect(false);
     let mut head = get(1, b"k")[..24].to_vec();
     head[..4].copy_from_slice(&(MAX_FRAME_BYTES as u32).to_be_bytes());
-    c.receive(NOW, &head, &mut asked);
+    c.feed(NOW, &head, &mut host);
     assert!(c.wants_bytes() && c.input.capacity() < 1_000);
     for _ in 0..100 {
-        c.receive(NOW, &[0; 1_000], &mut asked);
+        c.feed(NOW, &[0; 1_000], &mut host);
     }
     assert!(c.input.capacity() <= 2 * c.held_bytes() + 2_000, "{}", c.input.capacity());
 }
@@ -131,12 +119,12 @@ fn memory_grows_with_the_bytes_that_came_and_not_with_the_length_that_was_announ
 /// A partial request does not keep the memory of a large request that arrived before it.
 #[test]
 fn the_beginning_of_a_request_does_not_keep_the_memory_of_a_large_one_before_it() {
-    let (mut c, mut asked) = connect(false);
+    let (mut c, mut host) = connect(false);
     let stream = [put(1, &[7; 100_000]), get(2, b"k")].concat();
     let (begun, rest) = stream[..stream.len() - 1].split_at(1_000);
-    c.receive(NOW, begun, &mut asked);
-    c.receive(NOW, rest, &mut asked);
-    assert_eq!(asked.0.len(), 1);
+    c.feed(NOW, begun, &mut host);
+    c.feed(NOW, rest, &mut host);
+    assert_eq!(host.asked.len(), 1);
     assert!(c.held_bytes() > 0 && c.input.capacity() <= SPARE_BYTES, "{}", c.input.capacity());
 }
 
@@ -162,9 +150,9 @@ fn what_is_no_frame_is_answered_and_closes() {
         (short, ErrorCode::BadFrame, 0),
         (zero, ErrorCode::BadFrame, 0),
     ] {
-        let (mut c, mut asked) = connect(false);
-        c.receive(NOW, &[get(1, b"x"), frame, get(2, b"never seen")].concat(), &mut asked);
-        assert_eq!(asked.0.len(), 1, "{code}");
+        let (mut c, mut host) = connect(false);
+        c.feed(NOW, &[get(1, b"x"), frame, get(2, b"never seen")].concat(), &mut host);
+        assert_eq!(host.asked.len(), 1, "{code}");
         assert!(!c.wants_bytes() && !c.finished(), "request 1 is still answered");
         pong(&mut c, 1);
         assert_eq!(frames(&mut c), [(id, code.status()), (1, 0)], "{code}");
@@ -172,11 +160,11 @@ fn what_is_no_frame_is_answered_and_closes() {
     }
     // The largest frame is merely slow. A larger length does not fit in the lower three bytes, and
     // a connection whose first byte is not 00 is not binary.
-    let (mut c, mut asked) = connect(false);
-    c.receive(NOW, &long, &mut asked);
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, &long, &mut host);
     assert!(c.wants_bytes());
-    let (mut c, mut asked) = connect(false);
-    c.receive(NOW, &[get(1, b"x"), vec![0xff; 40]].concat(), &mut asked);
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, &[get(1, b"x"), vec![0xff; 40]].concat(), &mut host);
     assert_eq!(frames(&mut c), [(0, ErrorCode::FrameTooLarge.status())]);
 }
 
@@ -184,18 +172,18 @@ fn what_is_no_frame_is_answered_and_closes() {
 fn a_frame_without_checksum_is_taken_from_loopback_only() {
     let mut bytes = Vec::new();
     Request::Ping.encode_with_flags(&mut bytes, 5, 0, FLAG_NO_CRC).unwrap();
-    let (mut c, mut asked) = connect(true);
-    c.receive(NOW, &bytes, &mut asked);
-    assert_eq!(asked.0, [(5, "ping".to_owned())]);
+    let (mut c, mut host) = connect(true);
+    c.feed(NOW, &bytes, &mut host);
+    assert_eq!(host.asked, [(5, "ping".to_owned())]);
 }
 
 #[test]
 fn a_bad_request_in_a_good_frame_is_answered_and_the_connection_goes_on() {
-    let (mut c, mut asked) = connect(false);
+    let (mut c, mut host) = connect(false);
     let mut unknown = Vec::new();
     frame::begin(&mut unknown, 99, 0, 7, 0).finish(&mut unknown).unwrap();
-    c.receive(NOW, &[unknown, get(8, b""), get(9, b"k")].concat(), &mut asked);
-    assert_eq!(asked.0, [(9, "get k".to_owned())]);
+    c.feed(NOW, &[unknown, get(8, b""), get(9, b"k")].concat(), &mut host);
+    assert_eq!(host.asked, [(9, "get k".to_owned())]);
     let codes = [(7, ErrorCode::UnknownOpcode.status()), (8, ErrorCode::BadRequest.status())];
     assert_eq!(frames(&mut c), codes);
     assert!(c.wants_bytes());
@@ -203,32 +191,32 @@ fn a_bad_request_in_a_good_frame_is_answered_and_the_connection_goes_on() {
 
 #[test]
 fn an_id_in_flight_is_refused_and_the_first_request_still_answered() {
-    let (mut c, mut asked) = connect(false);
-    c.receive(NOW, &[get(1, b"a"), get(1, b"b")].concat(), &mut asked);
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, &[get(1, b"a"), get(1, b"b")].concat(), &mut host);
     assert_eq!(frames(&mut c), [(1, ErrorCode::DuplicateRequestId.status())]);
     pong(&mut c, 1);
     assert_eq!(frames(&mut c), [(1, 0)]);
-    c.receive(NOW, &get(1, b"again"), &mut asked);
-    assert_eq!(asked.0.len(), 2, "an answered id may be used again");
+    c.feed(NOW, &get(1, b"again"), &mut host);
+    assert_eq!(host.asked.len(), 2, "an answered id may be used again");
 }
 
 #[test]
 fn too_many_in_flight_pauses_and_answers_widen_the_window() {
     const MANY: u64 = 3 * MAX_CONNECTION_IN_FLIGHT as u64;
-    let (mut c, mut asked) = connect(false);
+    let (mut c, mut host) = connect(false);
     let many: Vec<u8> = (0..MANY).flat_map(|id| get(id, b"k")).collect();
-    c.receive(NOW, &many, &mut asked);
-    assert_eq!(asked.0.len(), FIRST_WINDOW);
+    c.feed(NOW, &many, &mut host);
+    assert_eq!(host.asked.len(), FIRST_WINDOW);
     assert!(!c.wants_bytes() && !c.can_resume());
     let mut widest = 0;
     for id in 0..MANY {
         pong(&mut c, id);
         c.output_mut().write_to(&mut std::io::sink()).unwrap();
         assert!(c.can_resume() || c.held_bytes() == 0, "reply {id}");
-        c.resume(NOW, &mut asked);
-        widest = widest.max(asked.0.len() - 1 - id as usize);
+        c.advance(NOW, &mut host);
+        widest = widest.max(host.asked.len() - 1 - id as usize);
     }
-    assert_eq!((asked.0.len() as u64, c.held_bytes()), (MANY, 0));
+    assert_eq!((host.asked.len() as u64, c.held_bytes()), (MANY, 0));
     assert_eq!(widest, MAX_CONNECTION_IN_FLIGHT);
     assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
 }
@@ -245,64 +233,64 @@ fn watches_take_no_place_of_other_requests() {
         watch.encode(&mut out, id, 0).unwrap();
         out
     };
-    let (mut c, mut asked) = connect(false);
+    let (mut c, mut host) = connect(false);
     let watches: Vec<u8> = (1..=100).flat_map(watch).collect();
-    c.receive(NOW, &watches, &mut asked);
-    assert_eq!(asked.0.len(), 100);
+    c.feed(NOW, &watches, &mut host);
+    assert_eq!(host.asked.len(), 100);
     let gets: Vec<u8> = (101..=110).flat_map(|id| get(id, b"k")).collect();
-    c.receive(NOW, &gets, &mut asked);
-    assert_eq!(asked.0.len(), 100 + FIRST_WINDOW, "the others have their own window");
+    c.feed(NOW, &gets, &mut host);
+    assert_eq!(host.asked.len(), 100 + FIRST_WINDOW, "the others have their own window");
     for id in 101..=110 {
         pong(&mut c, id);
-        c.resume(NOW, &mut asked);
+        c.advance(NOW, &mut host);
     }
-    assert_eq!(asked.0.len(), 110);
+    assert_eq!(host.asked.len(), 110);
     frames(&mut c);
     assert_eq!(c.check_time(NOW.plus(2 * TIMEOUTS.idle), TIMEOUTS), Patience::Fine);
     assert_eq!(c.idle_since(), None);
     let endless: Vec<u8> = (200..=5_000).flat_map(watch).collect();
-    c.receive(NOW, &endless, &mut asked);
+    c.feed(NOW, &endless, &mut host);
     while c.can_resume() {
-        c.resume(NOW, &mut asked);
+        c.advance(NOW, &mut host);
     }
     assert_eq!(c.requests_in_flight(), 2 * MAX_CONNECTION_IN_FLIGHT, "they are bounded, too");
 }
 
-fn trusted(asked: &mut Asked) -> Connection {
+fn trusted(host: &mut TestHost) -> Connection {
     let mut c = Connection::new(NOW, false);
     for id in 1..=MAX_CONNECTION_IN_FLIGHT as u64 {
-        c.receive(NOW, &get(id, b"k"), asked);
+        c.feed(NOW, &get(id, b"k"), host);
         pong(&mut c, id);
     }
     frames(&mut c);
-    asked.0.clear();
+    host.asked.clear();
     c
 }
 
 #[test]
 fn many_requests_are_taken_in_rounds() {
-    let mut asked = Asked::default();
-    let mut c = trusted(&mut asked);
+    let mut host = TestHost::default();
+    let mut c = trusted(&mut host);
     let burst: Vec<u8> = (1..=300).flat_map(|id| get(id, b"k")).collect();
-    c.receive(NOW, &burst, &mut asked);
+    c.feed(NOW, &burst, &mut host);
     for round in 1..3 {
-        assert_eq!(asked.0.len(), round * REQUESTS_PER_ROUND);
+        assert_eq!(host.asked.len(), round * REQUESTS_PER_ROUND);
         assert!(c.can_resume() && !c.wants_bytes());
-        c.resume(NOW, &mut asked);
+        c.advance(NOW, &mut host);
     }
-    assert_eq!(asked.0.len(), 300);
+    assert_eq!(host.asked.len(), 300);
     assert!(!c.can_resume() && c.wants_bytes());
 }
 
 #[test]
 fn requests_in_flight_are_bounded_in_bytes_too() {
-    let mut asked = Asked::default();
-    let mut c = trusted(&mut asked);
+    let mut host = TestHost::default();
+    let mut c = trusted(&mut host);
     let large = vec![7; 5 << 20];
     let mut id = 0;
     while c.wants_bytes() {
         id += 1;
-        c.receive(NOW, &put(id, &large), &mut asked);
+        c.feed(NOW, &put(id, &large), &mut host);
     }
     assert_eq!(id, 4, "the one that reaches 16 MiB is the last");
     pong(&mut c, 1);
@@ -314,25 +302,25 @@ fn where_memory_is_short_a_connection_has_fewer_bytes_in_flight() {
     let memory = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES);
     let mut c = Connection::new(NOW, true).within(&memory);
     for (id, wants_more) in [(1, true), (2, false)] {
-        c.receive(NOW, &put(id, &[7; 1 << 20]), &mut Asked::default());
+        c.feed(NOW, &put(id, &[7; 1 << 20]), &mut TestHost::default());
         assert_eq!(c.wants_bytes(), wants_more, "{id}");
     }
 }
 
 #[test]
 fn a_connection_that_is_refused_is_read_more_slowly_until_it_is_served_again() {
-    let mut asked = Asked::default();
-    let mut c = trusted(&mut asked);
-    c.receive(NOW, &(1..=9).flat_map(|id| get(id, b"k")).collect::<Vec<u8>>(), &mut asked);
+    let mut host = TestHost::default();
+    let mut c = trusted(&mut host);
+    c.feed(NOW, &(1..=9).flat_map(|id| get(id, b"k")).collect::<Vec<u8>>(), &mut host);
     let busy = Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, "queue: full"));
     for id in 1..=2 {
-        c.reply(NOW, Opcode::Get, id, &busy);
+        c.deliver(NOW, Opcode::Get, id, busy.clone().into());
     }
     assert_eq!(binary(&c).window(), MAX_CONNECTION_IN_FLIGHT / 4);
     pong(&mut c, 3);
     assert_eq!(binary(&c).window(), MAX_CONNECTION_IN_FLIGHT / 4 + 1);
     for id in 4..=9 {
-        c.reply(NOW, Opcode::Get, id, &busy);
+        c.deliver(NOW, Opcode::Get, id, busy.clone().into());
     }
     assert_eq!(binary(&c).window(), FIRST_WINDOW, "and never stopped");
 }
@@ -342,38 +330,38 @@ fn a_connection_that_is_refused_is_read_more_slowly_until_it_is_served_again() {
 #[test]
 fn a_few_are_refused_together_and_no_more_than_before_are_admitted() {
     let many = |ids: std::ops::Range<u64>| ids.flat_map(|id| get(id, b"k")).collect::<Vec<u8>>();
-    let (mut c, mut asked) = connect(false);
-    c.receive(NOW, &many(1..FIRST_WINDOW as u64), &mut asked);
-    assert_eq!(asked.0.len(), FIRST_WINDOW - 1);
-    let mut refusing = Asked(Vec::new(), false, true);
-    c.receive(NOW, &many(10..30), &mut refusing);
-    assert_eq!(refusing.0.len(), 1 + FIRST_WINDOW);
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, &many(1..FIRST_WINDOW as u64), &mut host);
+    assert_eq!(host.asked.len(), FIRST_WINDOW - 1);
+    let mut refusing = TestHost { is_busy: true, ..TestHost::default() };
+    c.feed(NOW, &many(10..30), &mut refusing);
+    assert_eq!(refusing.asked.len(), 1 + FIRST_WINDOW);
     assert!(!c.can_resume(), "not before they are answered");
     let busy = Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, "queue: full"));
     for id in 10..=10 + FIRST_WINDOW as u64 {
-        c.reply(NOW, Opcode::Get, id, &busy);
+        c.deliver(NOW, Opcode::Get, id, busy.clone().into());
     }
-    c.resume(NOW, &mut asked);
-    assert_eq!(asked.0.len(), FIRST_WINDOW, "there was one place");
+    c.advance(NOW, &mut host);
+    assert_eq!(host.asked.len(), FIRST_WINDOW, "there was one place");
 }
 
 #[test]
 fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
-    let (mut c, mut asked) = connect(false);
+    let (mut c, mut host) = connect(false);
     let seq = SequenceNumber(1);
     let reply = |c: &mut Connection, id: u64, size: usize| {
         let value = Bytes::from(vec![1; size]);
-        c.reply(NOW, Opcode::Get, id, &Response::Value { seq, applied: seq, value });
+        c.deliver(NOW, Opcode::Get, id, Response::Value { seq, applied: seq, value }.into());
         c.output_mut().write_to(&mut std::io::sink()).unwrap();
         binary(c).most_in_flight()
     };
     let many: Vec<u8> = (0..500).flat_map(|id| get(id, b"k")).collect();
-    c.receive(NOW, &many, &mut asked);
+    c.feed(NOW, &many, &mut host);
     let mut narrowest = usize::MAX;
     for id in 0..500 {
         let most = reply(&mut c, id, if id == 100 { CONNECTION_OUTPUT_SOFT_BYTES } else { 100 });
         narrowest = narrowest.min(most);
-        c.resume(NOW, &mut asked);
+        c.advance(NOW, &mut host);
     }
     assert_eq!(narrowest, 1);
     assert!(binary(&c).most_in_flight() > 400, "{}", binary(&c).most_in_flight());
@@ -381,11 +369,11 @@ fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
 
 #[test]
 fn unsent_replies_pause_reading_until_they_are_taken() {
-    let (mut c, mut asked) = connect(false);
-    c.receive(NOW, &get(1, b"k"), &mut asked);
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, &get(1, b"k"), &mut host);
     let value = Bytes::from(vec![1; CONNECTION_OUTPUT_SOFT_BYTES]);
     let applied = SequenceNumber(1);
-    c.reply(NOW, Opcode::Get, 1, &Response::Value { seq: applied, applied, value });
+    c.deliver(NOW, Opcode::Get, 1, Response::Value { seq: applied, applied, value }.into());
     assert!(!c.wants_bytes());
     assert_eq!(frames(&mut c).len(), 1);
     assert!(c.wants_bytes());
@@ -393,9 +381,9 @@ fn unsent_replies_pause_reading_until_they_are_taken() {
 
 #[test]
 fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
-    let (mut c, mut asked) = connect(false);
-    c.receive(NOW, b"PING\r\n\nGET k\nNONSENSE\nPUT k v\nQUIT\nPING\n", &mut asked);
-    assert_eq!(asked.0.len(), 1);
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, b"PING\r\n\nGET k\nNONSENSE\nPUT k v\nQUIT\nPING\n", &mut host);
+    assert_eq!(host.asked.len(), 1);
     let mut transcript = String::new();
     while !c.finished() {
         if c.requests_in_flight() > 0 {
@@ -403,10 +391,10 @@ fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
         }
         transcript += &text(&mut c);
         if c.can_resume() {
-            c.resume(NOW, &mut asked);
+            c.advance(NOW, &mut host);
         }
     }
-    assert_eq!(asked.0.len(), 3, "nothing is taken after QUIT");
+    assert_eq!(host.asked.len(), 3, "nothing is taken after QUIT");
     let lines: Vec<&str> = transcript.lines().collect();
     assert_eq!(lines[..2], ["PONG", "PONG"]);
     assert!(lines[2].starts_with("ERR BAD_REQUEST"), "{}", lines[2]);
@@ -415,15 +403,15 @@ fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
 
 #[test]
 fn the_last_line_needs_no_line_end() {
-    let (mut c, mut asked) = connect(false);
-    c.receive(NOW, b"PI", &mut asked);
-    c.receive(NOW, b"NG", &mut asked);
-    c.end_input(NOW, &mut asked);
-    assert_eq!(asked.0.len(), 1);
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, b"PI", &mut host);
+    c.feed(NOW, b"NG", &mut host);
+    c.feed_end(NOW, &mut host);
+    assert_eq!(host.asked.len(), 1);
     assert!(!c.finished());
     pong(&mut c, INLINE_ID);
     assert_eq!(text(&mut c), "PONG\n");
-    c.resume(NOW, &mut asked);
+    c.advance(NOW, &mut host);
     assert!(c.finished());
 }
 
@@ -431,10 +419,10 @@ fn the_last_line_needs_no_line_end() {
 #[test]
 fn a_write_that_may_be_cut_off_is_refused() {
     for line in ["PUT k 12", "DEL user/1", "DELRANGE a b"] {
-        let (mut c, mut asked) = connect(false);
-        c.receive(NOW, line.as_bytes(), &mut asked);
-        c.end_input(NOW, &mut asked);
-        assert!(asked.0.is_empty(), "{line}");
+        let (mut c, mut host) = connect(false);
+        c.feed(NOW, line.as_bytes(), &mut host);
+        c.feed_end(NOW, &mut host);
+        assert!(host.asked.is_empty(), "{line}");
         assert!(text(&mut c).starts_with("ERR BAD_REQUEST effect=not_applied"), "{line}");
         assert!(c.finished());
     }
@@ -446,14 +434,14 @@ fn cut_frame_is_refused_after_all_replies() {
     let complete = 2 * FIRST_WINDOW as u64;
     let last = get(99, b"k");
     for len in 1..last.len() {
-        let (mut c, mut asked) = connect(false);
+        let (mut c, mut host) = connect(false);
         let mut stream: Vec<u8> = (1..=complete).flat_map(|id| get(id, b"k")).collect();
         stream.extend(&last[..len]);
-        c.receive(NOW, &stream, &mut asked);
-        c.end_input(NOW, &mut asked);
+        c.feed(NOW, &stream, &mut host);
+        c.feed_end(NOW, &mut host);
         for id in 1..=complete {
             assert!(!c.finished());
-            c.resume(NOW, &mut asked);
+            c.advance(NOW, &mut host);
             pong(&mut c, id);
         }
 
@@ -472,21 +460,21 @@ fn http_tls_and_noise_are_told_what_this_port_speaks() {
         (b"\x16\x03\x01\x02\x00\x01", b"\x15\x03"),
         (b"\xff\xfe\xfd", b"ERR WRONG_PROTOCOL"),
     ] {
-        let (mut c, mut asked) = connect(true);
-        c.receive(NOW, bytes, &mut asked);
+        let (mut c, mut host) = connect(true);
+        c.feed(NOW, bytes, &mut host);
         let mut said = Vec::new();
         c.output_mut().write_to(&mut said).unwrap();
         assert!(said.starts_with(answer), "{}", said.escape_ascii());
-        assert!(c.finished() && asked.0.is_empty());
+        assert!(c.finished() && host.asked.is_empty());
     }
 }
 
 #[test]
 fn an_endless_line_is_refused() {
-    let (mut c, mut asked) = connect(true);
-    c.receive(NOW, &[b'x'; MAX_INLINE_BYTES], &mut asked);
+    let (mut c, mut host) = connect(true);
+    c.feed(NOW, &[b'x'; MAX_INLINE_BYTES], &mut host);
     assert!(c.wants_bytes());
-    c.receive(NOW, b"x", &mut asked);
+    c.feed(NOW, b"x", &mut host);
     assert!(text(&mut c).starts_with("ERR FRAME_TOO_LARGE"));
     assert!(c.finished());
 }
@@ -496,18 +484,18 @@ fn an_endless_line_is_refused() {
 fn a_line_may_come_byte_by_byte() {
     for (needs_login, most) in [(true, MAX_LOGIN_FRAME_BYTES), (false, MAX_INLINE_BYTES)] {
         let mut c = Connection::new(NOW, true);
-        let mut asked = Asked(Vec::new(), needs_login, false);
+        let mut host = TestHost { needs_login, ..TestHost::default() };
         for byte in b"get k\n" {
-            assert!(asked.0.is_empty() && c.wants_bytes());
-            c.receive(NOW, &[*byte], &mut asked);
+            assert!(host.asked.is_empty() && c.wants_bytes());
+            c.feed(NOW, &[*byte], &mut host);
         }
-        assert_eq!(asked.0[0].1, "get k");
+        assert_eq!(host.asked[0].1, "get k");
         let mut c = Connection::new(NOW, true);
         for _ in 0..most {
-            c.receive(NOW, b"x", &mut asked);
+            c.feed(NOW, b"x", &mut host);
         }
         assert_eq!((c.wants_bytes(), c.held_bytes()), (true, most));
-        c.receive(NOW, b"x", &mut asked);
+        c.feed(NOW, b"x", &mut host);
         assert!(text(&mut c).starts_with("ERR FRAME_TOO_LARGE") && c.finished());
     }
 }
@@ -516,17 +504,17 @@ fn a_line_may_come_byte_by_byte() {
 fn a_slow_frame_an_idle_connection_and_a_deaf_one_are_given_up() {
     let frame = NOW.plus(TIMEOUTS.frame + 1);
     let idle = NOW.plus(TIMEOUTS.idle + 1);
-    let mut asked = Asked::default();
+    let mut host = TestHost::default();
     // Half a frame: even if a byte comes now and then.
     let mut c = Connection::new(NOW, true);
-    c.receive(NOW, &get(1, b"key")[..10], &mut asked);
-    c.receive(NOW.plus(TIMEOUTS.frame), &get(1, b"key")[10..11], &mut asked);
+    c.feed(NOW, &get(1, b"key")[..10], &mut host);
+    c.feed(NOW.plus(TIMEOUTS.frame), &get(1, b"key")[10..11], &mut host);
     assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
     assert_eq!(c.check_time(frame, TIMEOUTS), Patience::Told);
     assert_eq!(frames(&mut c), [(0, ErrorCode::SlowFrame.status())]);
     // Half a line is answered as text.
     let mut c = Connection::new(NOW, true);
-    c.receive(NOW, b"GET ", &mut asked);
+    c.feed(NOW, b"GET ", &mut host);
     assert_eq!(c.check_time(frame, TIMEOUTS), Patience::Told);
     assert!(text(&mut c).starts_with("ERR SLOW_FRAME"));
     // Nothing at all.
@@ -536,9 +524,9 @@ fn a_slow_frame_an_idle_connection_and_a_deaf_one_are_given_up() {
     assert_eq!(frames(&mut c), [(0, ErrorCode::IdleTimeout.status())]);
     // A client that waits for a reply is not idle. A client that does not read the reply is deaf.
     let mut c = Connection::new(NOW, true);
-    c.receive(NOW, &get(1, b"key"), &mut asked);
+    c.feed(NOW, &get(1, b"key"), &mut host);
     assert_eq!(c.check_time(idle, TIMEOUTS), Patience::Fine);
-    c.reply(idle, Opcode::Ping, 1, &Response::Pong);
+    c.deliver(idle, Opcode::Ping, 1, Response::Pong.into());
     assert_eq!(c.check_time(idle, TIMEOUTS), Patience::Fine);
     assert_eq!(c.check_time(idle.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Deaf);
 }
@@ -546,8 +534,8 @@ fn a_slow_frame_an_idle_connection_and_a_deaf_one_are_given_up() {
 /// Pending requests are answered after a slow frame has been refused.
 #[test]
 fn what_is_in_flight_is_answered_after_a_slow_frame_was_given_up() {
-    let (mut c, mut asked) = connect(true);
-    c.receive(NOW, &[&get(1, b"k")[..], &get(2, b"k")[..30]].concat(), &mut asked);
+    let (mut c, mut host) = connect(true);
+    c.feed(NOW, &[&get(1, b"k")[..], &get(2, b"k")[..30]].concat(), &mut host);
     let late = NOW.plus(TIMEOUTS.frame + 1);
     assert_eq!(c.check_time(late, TIMEOUTS), Patience::Told);
     assert_eq!(frames(&mut c), [(0, ErrorCode::SlowFrame.status())]);
@@ -560,12 +548,12 @@ fn what_is_in_flight_is_answered_after_a_slow_frame_was_given_up() {
 /// The time limit of a frame does not run while the server does not read the connection.
 #[test]
 fn a_frame_is_not_slow_while_the_server_does_not_read_it() {
-    let (mut c, mut asked) = connect(false);
+    let (mut c, mut host) = connect(false);
     let bytes = [get(1, b"slow"), get(2, b"large"), get(3, b"half")[..30].to_vec()].concat();
-    c.receive(NOW, &bytes, &mut asked);
+    c.feed(NOW, &bytes, &mut host);
     let seq = SequenceNumber(1);
     let value = Bytes::from(vec![1; CONNECTION_OUTPUT_SOFT_BYTES]);
-    c.reply(NOW, Opcode::Get, 2, &Response::Value { seq, applied: seq, value });
+    c.deliver(NOW, Opcode::Get, 2, Response::Value { seq, applied: seq, value }.into());
     assert_eq!(frames(&mut c), [(2, 0)]);
     let late = NOW.plus(2 * TIMEOUTS.frame);
     assert!(!c.wants_bytes());
@@ -582,32 +570,32 @@ fn a_frame_is_not_slow_while_the_server_does_not_read_it() {
 /// Guarantee: M4
 #[test]
 fn a_large_request_has_the_time_that_a_slow_network_takes() {
-    let (mut c, mut asked) = connect(true);
+    let (mut c, mut host) = connect(true);
     let mut now = NOW;
     let large = put(1, &vec![7; 4 << 20]);
     // 1 Mbit a second.
     for piece in large.chunks(125_000) {
         assert_eq!(c.check_time(now, TIMEOUTS), Patience::Fine);
-        c.receive(now, piece, &mut asked);
+        c.feed(now, piece, &mut host);
         now = now.plus(1_000_000_000);
     }
-    assert_eq!(asked.0, [(1, "write 1 ops".to_owned())]);
+    assert_eq!(host.asked, [(1, "write 1 ops".to_owned())]);
     assert!(now > NOW.plus(3 * TIMEOUTS.frame));
     // The rest of a skipped frame gets extra time too, unless the client stops sending.
-    c.receive(now, &large[..1 << 20], &mut asked);
+    c.feed(now, &large[..1 << 20], &mut host);
     assert!(c.skip_partial_frame(now, 250));
     assert_eq!(frames(&mut c), [(1, ErrorCode::Busy.status())]);
     let last = now.plus(TIMEOUTS.frame);
-    c.receive(last, b"more", &mut asked);
+    c.feed(last, b"more", &mut host);
     assert_eq!(c.check_time(last.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
     assert_eq!(c.check_time(last.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Told);
 }
 
 #[test]
 fn a_large_half_frame_can_be_skipped_and_is_answered_busy() {
-    let (mut c, mut asked) = connect(true);
+    let (mut c, mut host) = connect(true);
     let large = put(5, &[9; 200_000]);
-    c.receive(NOW, &large[..100_000], &mut asked);
+    c.feed(NOW, &large[..100_000], &mut host);
     assert!(c.skip_partial_frame(NOW, 250));
     let mut sent = Vec::new();
     c.output_mut().write_to(&mut sent).unwrap();
@@ -621,22 +609,22 @@ fn a_large_half_frame_can_be_skipped_and_is_answered_busy() {
     }
     assert_eq!(header.request_id, 5);
     assert_eq!(c.held_bytes(), 0);
-    c.receive(NOW, &large[100_000..150_000], &mut asked);
-    c.receive(NOW, &[large[150_000..].to_vec(), get(6, b"k")].concat(), &mut asked);
-    assert_eq!(asked.0, [(6, "get k".to_owned())]);
+    c.feed(NOW, &large[100_000..150_000], &mut host);
+    c.feed(NOW, &[large[150_000..].to_vec(), get(6, b"k")].concat(), &mut host);
+    assert_eq!(host.asked, [(6, "get k".to_owned())]);
     assert!(!c.skip_partial_frame(NOW, 250));
 }
 
 /// A frame that follows a skipped one has its own time limit.
 #[test]
 fn a_frame_behind_a_skipped_one_has_its_own_time() {
-    let (mut c, mut asked) = connect(true);
+    let (mut c, mut host) = connect(true);
     let large = put(5, &[9; 200_000]);
     let late = NOW.plus(TIMEOUTS.frame);
-    c.receive(NOW, &large[..100_000], &mut asked);
+    c.feed(NOW, &large[..100_000], &mut host);
     assert!(c.skip_partial_frame(NOW, 250));
     assert_eq!(frames(&mut c), [(5, ErrorCode::Busy.status())]);
-    c.receive(late, &[&large[100_000..], &get(6, b"k")[..30]].concat(), &mut asked);
+    c.feed(late, &[&large[100_000..], &get(6, b"k")[..30]].concat(), &mut host);
     assert_eq!(c.check_time(late.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
     assert_eq!(c.check_time(late.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Told);
 }
@@ -644,19 +632,19 @@ fn a_frame_behind_a_skipped_one_has_its_own_time() {
 #[test]
 fn no_large_frame_is_collected_of_who_has_not_logged_in() {
     let mut c = Connection::new(NOW, true);
-    let mut asked = Asked(Vec::new(), true, false);
+    let mut host = TestHost { needs_login: true, ..TestHost::default() };
     let large = put(5, &[9; 2 * MAX_LOGIN_FRAME_BYTES]);
-    c.receive(NOW, &large[..100], &mut asked);
+    c.feed(NOW, &large[..100], &mut host);
     assert_eq!(
         (frames(&mut c), c.held_bytes()),
         (vec![(5, ErrorCode::Unauthenticated.status())], 0)
     );
-    c.receive(NOW, &large[100..5_000], &mut asked);
+    c.feed(NOW, &large[100..5_000], &mut host);
     let small = get(6, b"k");
-    c.receive(NOW, &[&large[5_000..], &small[..30]].concat(), &mut asked);
+    c.feed(NOW, &[&large[5_000..], &small[..30]].concat(), &mut host);
     assert_eq!(c.held_bytes(), 30, "HELLO and AUTH may come in pieces");
-    c.receive(NOW, &small[30..], &mut asked);
-    assert_eq!(asked.0, [(6, "get k".to_owned())]);
+    c.feed(NOW, &small[30..], &mut host);
+    assert_eq!(host.asked, [(6, "get k".to_owned())]);
 }
 
 #[test]
@@ -664,17 +652,17 @@ fn no_long_line_is_collected_of_who_has_not_logged_in() {
     let half = vec![b'x'; MAX_LOGIN_FRAME_BYTES + 1];
     for needs_login in [true, false] {
         let mut c = Connection::new(NOW, true);
-        let mut asked = Asked(Vec::new(), needs_login, false);
-        c.receive(NOW, &half, &mut asked);
+        let mut host = TestHost { needs_login, ..TestHost::default() };
+        c.feed(NOW, &half, &mut host);
         assert_eq!((c.held_bytes() == 0, c.output().is_empty()), (needs_login, !needs_login));
     }
 }
 
 #[test]
 fn half_a_line_that_others_need_the_room_of_ends_its_connection() {
-    let (mut c, mut asked) = connect(true);
+    let (mut c, mut host) = connect(true);
     assert!(!c.refuse_partial(NOW), "there is none");
-    c.receive(NOW, b"PUT tide hi", &mut asked);
+    c.feed(NOW, b"PUT tide hi", &mut host);
     assert!(!c.skip_partial_frame(NOW, 250) && c.refuse_partial(NOW));
     assert_eq!(c.held_bytes(), 0);
     assert!(!c.output().is_empty() && !c.refuse_partial(NOW), "it is told once");
@@ -683,10 +671,10 @@ fn half_a_line_that_others_need_the_room_of_ends_its_connection() {
 #[test]
 fn what_is_held_costs_the_more_the_larger_and_the_older_it_is() {
     let late = NOW.plus(1_000_000);
-    let mut asked = Asked::default();
+    let mut host = TestHost::default();
     let mut with = |at: Nanos, request: usize, reply: usize| {
         let mut c = Connection::new(NOW, true);
-        c.receive(at, &put(1, &[7; 9_000])[..request], &mut asked);
+        c.feed(at, &put(1, &[7; 9_000])[..request], &mut host);
         c.common.write(at, |out| out.resize(reply, 7));
         c
     };
@@ -707,23 +695,23 @@ fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
     // The cases are: no request, all requests answered, half a frame, and a frame after a pause.
     let many: Vec<u8> = (1..=8).flat_map(|id| get(id, b"k")).collect();
     for bytes in [&[][..], &get(1, b"k"), &get(1, b"k")[..30], &many] {
-        let (mut c, mut asked) = connect(false);
-        c.receive(NOW, bytes, &mut asked);
-        for (id, _) in &asked.0 {
+        let (mut c, mut host) = connect(false);
+        c.feed(NOW, bytes, &mut host);
+        for (id, _) in &host.asked {
             pong(&mut c, *id);
         }
         c.say_goodbye(NOW);
         let said = frames(&mut c);
-        assert_eq!(said.len(), asked.0.len() + 1, "{said:?}");
+        assert_eq!(said.len(), host.asked.len() + 1, "{said:?}");
         assert_eq!(said.last(), Some(&goodbye));
         assert!(c.finished() && c.held_bytes() == 0);
-        c.receive(NOW, &get(9, b"late"), &mut asked);
+        c.feed(NOW, &get(9, b"late"), &mut host);
         c.say_goodbye(NOW);
         assert!(frames(&mut c).is_empty(), "once");
     }
     // A request that reached the node after the drain gets no reply.
-    let (mut c, mut asked) = connect(false);
-    c.receive(NOW, &get(1, b"k"), &mut asked);
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, &get(1, b"k"), &mut host);
     c.say_goodbye(NOW);
     assert_eq!(frames(&mut c), [goodbye]);
     assert!(c.finished());
@@ -731,28 +719,28 @@ fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
 
 #[test]
 fn a_refusal_of_a_server_that_stops_is_followed_by_the_goodbye_when_the_others_are_answered() {
-    let (mut c, mut asked) = connect(false);
+    let (mut c, mut host) = connect(false);
     let half = get(3, b"never taken")[..30].to_vec();
-    c.receive(NOW, &[get(1, b"a"), get(2, b"b"), half].concat(), &mut asked);
+    c.feed(NOW, &[get(1, b"a"), get(2, b"b"), half].concat(), &mut host);
     let stops = ErrorReply::new(ErrorCode::ShuttingDown, Effect::None, "it stops");
-    c.reply(NOW, Opcode::Get, 2, &Response::Error(stops.clone()));
+    c.deliver(NOW, Opcode::Get, 2, Response::Error(stops.clone()).into());
     let status = ErrorCode::ShuttingDown.status();
     assert_eq!(frames(&mut c), [(2, status)]);
     // The partial frame is dropped, so it does not count as slow.
     assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Fine);
-    c.receive(NOW, &get(4, b"never taken"), &mut asked);
+    c.feed(NOW, &get(4, b"never taken"), &mut host);
     pong(&mut c, 1);
     assert_eq!(frames(&mut c), [(1, 0), (0, status)]);
-    assert!(c.finished() && asked.0.len() == 2);
+    assert!(c.finished() && host.asked.len() == 2);
     // A text client reads the goodbye in the reply to its command. An idle text client gets it
     // separately.
     let mut c = Connection::new(NOW, false);
-    c.receive(NOW, b"GET k\nGET l\n", &mut asked);
-    c.reply(NOW, Opcode::Get, INLINE_ID, &Response::Error(stops));
+    c.feed(NOW, b"GET k\nGET l\n", &mut host);
+    c.deliver(NOW, Opcode::Get, INLINE_ID, Response::Error(stops).into());
     c.say_goodbye(NOW);
     assert_eq!(text(&mut c).lines().count(), 1);
     let mut c = Connection::new(NOW, false);
-    c.receive(NOW, b"GET ", &mut asked);
+    c.feed(NOW, b"GET ", &mut host);
     c.say_goodbye(NOW);
     assert!(text(&mut c).starts_with("ERR SHUTTING_DOWN"));
 }
@@ -796,35 +784,35 @@ fn txn_result_without_room_is_replaced_by_its_effect() {
 /// The write would otherwise run as the previous user of the connection.
 #[test]
 fn expired_login_refuses_later_writes() {
-    let (mut connection, mut asked) = connect(true);
+    let (mut connection, mut host) = connect(true);
     let token = beachdb_base::access::Secret(b"sand");
     let mut auth = Vec::new();
     Request::Auth(beachdb_proto::AuthRequest { user: "app", token })
         .encode(&mut auth, 1, 0)
         .unwrap();
-    connection.receive(NOW, &auth, &mut asked);
+    connection.feed(NOW, &auth, &mut host);
     let late = ErrorReply::new(ErrorCode::DeadlineExceeded, beachdb_proto::Effect::None, "");
-    connection.reply(NOW, Opcode::Auth, 1, &Response::Error(late));
+    connection.deliver(NOW, Opcode::Auth, 1, Response::Error(late).into());
 
-    connection.receive(NOW, &put(2, b"value"), &mut asked);
-    assert_eq!(asked.0, [(1, "auth".to_owned())]);
+    connection.feed(NOW, &put(2, b"value"), &mut host);
+    assert_eq!(host.asked, [(1, "auth".to_owned())]);
 }
 
 #[test]
-fn released_sink_serves_etcd_calls() {
+fn calls_of_etcd_reach_the_host() {
     let leases = "POST /v3/lease/leases HTTP/1.1\r\nHost:";
     for (head, expected) in [
         (format!("{leases} own"), "ebb"),
         (format!("{leases} other"), "421 Misdirected"),
         ("GET /metrics HTTP/1.1".into(), "tides 2"),
     ] {
-        let (mut c, mut asked) = connect(true);
-        c.receive(NOW, format!("{head}\r\nContent-Length: 2\r\n\r\n{{}}").as_bytes(), &mut asked);
-        if let Some((id, _)) = asked.0.pop() {
+        let (mut c, mut host) = connect(true);
+        c.feed(NOW, format!("{head}\r\nContent-Length: 2\r\n\r\n{{}}").as_bytes(), &mut host);
+        if let Some((id, _)) = host.asked.pop() {
             let error = ErrorReply::new(ErrorCode::BadRequest, Effect::None, "ebb");
-            c.reply(NOW, Opcode::Get, id, &Response::Error(error));
+            c.deliver(NOW, Opcode::Get, id, Response::Error(error).into());
         }
-        c.resume(NOW, &mut asked);
+        c.advance(NOW, &mut host);
         let response = text(&mut c);
         assert!(response.contains(expected), "{head}: {response}");
     }

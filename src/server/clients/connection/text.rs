@@ -4,8 +4,8 @@ use super::{Common, MAX_LOGIN_FRAME_BYTES, Step};
 use crate::clients::host::Intake;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_INLINE_BYTES;
+use beachdb_proto::ScanHint;
 use beachdb_proto::inline::{self, InlineCommand, InlineRequest};
-use beachdb_proto::internal::ScanHint;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
 
 /// The request id of every command.

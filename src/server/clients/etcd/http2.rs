@@ -343,7 +343,7 @@ impl Stream {
                 add_status(&mut trailers, status);
                 body.send_trailers(trailers)?;
             }
-            (None, _) if *status == etcd::internal::DEFLECTED => {
+            (None, _) if *status == etcd::DEFLECTED => {
                 self.reply.send_reset(Reason::REFUSED_STREAM);
             }
             (None, _) => {

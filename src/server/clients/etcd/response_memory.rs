@@ -3,8 +3,8 @@
 //! Each connection counts its whole responses. One event may be in the responses of thousands of
 //! watchers, so the node's total omits the [`SharedValues`] that were counted more than once.
 
+use beachdb_etcd::EncodedEvents;
 use beachdb_etcd::Rope;
-use beachdb_etcd::internal::EncodedEvents;
 use bytes::{Buf, Bytes};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

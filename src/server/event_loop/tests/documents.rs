@@ -12,9 +12,9 @@ use beachdb_base::access::{
     AccessChange, AccessEntry, Rights, RoleChange, RoleStep, RosterChange, RosterStep, Secret, User,
 };
 use beachdb_base::region::KeyRange;
-use beachdb_node::internal::{CutReason, CutStatus, Output, ReplicasStatus, RivalStatus};
+use beachdb_node::{Action, CutReason, CutStatus, ReplicasStatus, RivalStatus};
 use beachdb_proto::AdminRequest;
-use beachdb_proto::internal::{Command, Description, Operation, Reply, Subject};
+use beachdb_proto::{Command, Description, Operation, Reply, Subject};
 
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
@@ -22,10 +22,9 @@ use beachdb_base::{LogIndex, Nanos, NodeId, SequenceNumber};
 use beachdb_engine::compaction::Reason;
 use beachdb_engine::{EngineStats, RunningCompaction, ScrubReport, Work};
 use beachdb_env::sim;
-use beachdb_node::testing::SimDriver;
-use beachdb_node::{self as node, EngineMachine, Node, NodeConfig, Origin};
+use beachdb_node::testing::Driver;
+use beachdb_node::{self as node, Node, NodeConfig, Origin};
 use beachdb_proto::{MonitorRequest, Opcode, Request, Response, TraceRequest, documents};
-use beachdb_raft_log::RaftLog;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -78,10 +77,10 @@ impl Fields {
 }
 
 /// A single node that has served one request.
-fn single_node() -> SimDriver<RaftLog, EngineMachine> {
+fn single_node() -> Driver {
     let (env, sim) = sim::env(1);
     let node = Node::open(NodeConfig::new("data", "beach", NodeId(3), 7), env).unwrap();
-    let mut driver = SimDriver::new(node, &sim);
+    let mut driver = Driver::new(node, &sim);
     driver.settle();
     driver.request(ORIGIN, Request::Register, 1_000);
     driver.settle();
@@ -93,12 +92,16 @@ fn cut_off_status() -> Value {
     let (env, sim) = sim::env(1);
     let voters = [3, 4].map(|node| ReplicaId { node: NodeId(node), incarnation: 7 });
     let bootstrap = node::Bootstrap::Members(beachdb_base::Membership::of_voters(voters));
-    let config = NodeConfig { bootstrap, ..NodeConfig::new("data", "beach", NodeId(3), 7) };
-    let mut driver = SimDriver::new(Node::open(config, env).unwrap(), &sim);
-    driver.node.watch_health(true);
+    let config = NodeConfig {
+        bootstrap,
+        watches_health: true,
+        moves_leader: true,
+        ..NodeConfig::new("data", "beach", NodeId(3), 7)
+    };
+    let mut driver = Driver::new(Node::open(config, env).unwrap(), &sim);
     driver.node.note_stand_still(Nanos::ZERO);
     (0..10).for_each(|_| driver.pass(200));
-    json!(driver.node.with_state(driver.node.status(NOW)))
+    json!(driver.node.status(NOW))
 }
 
 #[test]
@@ -137,27 +140,46 @@ fn descriptions_equal_the_documents() {
         let mut out = Vec::new();
         let command = Command { operation, ..Command::of_request(2, Request::Ping, NOW, NOW, 0) };
         driver.node.submit(NOW, ORIGIN.conn, command, &mut out);
-        let Some(Output::Reply { reply, .. }) = out.pop() else { panic!("no reply") };
+        let Some(Action::Reply { reply, .. }) = out.pop() else { panic!("no reply") };
         reply
     };
-    for subject in [Subject::Status, Subject::Stats, Subject::Members, Subject::Users] {
-        let parsed = Reply::of_response(&ask(Operation::Document(subject)).into_response());
-        let (Reply::Described(mut typed), Reply::Described(parsed)) =
-            (ask(Operation::Describe(subject)), parsed)
-        else {
+    let mut describe = |subject| {
+        let document = match ask(Operation::Document(subject)).into_response() {
+            Response::Status(json)
+            | Response::Stats(json)
+            | Response::Members(json)
+            | Response::Users(json) => json,
+            other => panic!("{other:?}"),
+        };
+        let Reply::Described(typed) = ask(Operation::Describe(subject)) else {
             panic!("{subject:?}")
         };
-        // STATS has no figure for the room on the disk.
-        if let Description::Stats { room_bytes, .. } = &mut *typed {
-            assert!(room_bytes.take().is_some_and(|bytes| bytes > 0));
-        }
-        assert_eq!(typed, parsed);
-        match *typed {
-            Description::Members(list) => assert!(list.roster[0].will_vote),
-            Description::Users(list) => assert_eq!(list.roles[&list.users[0].roles[0]].len(), 1),
-            _ => {}
-        }
-    }
+        (*typed, serde_json::from_str::<Value>(&document).unwrap())
+    };
+
+    let (Description::Status(it), status) = describe(Subject::Status) else { panic!() };
+    let names = ["leader", "term", "commit", "applied", "read_only", "read_fault", "alarms"];
+    let typed =
+        json!([it.leader, it.term, it.commit, it.applied, it.read_only, it.read_fault, it.alarms]);
+    assert_eq!(typed, json!(names.map(|name| &status[name])));
+    assert_eq!(it.memtable_bytes, status["memory"]["memtable_bytes"]);
+
+    let (Description::Stats { table_bytes, room_bytes, .. }, stats) = describe(Subject::Stats)
+    else {
+        panic!()
+    };
+    assert_eq!(table_bytes, stats["engine"]["table_bytes"]);
+    assert!(room_bytes.is_some_and(|bytes| bytes > 0));
+
+    let (Description::Members(list), members) = describe(Subject::Members) else { panic!() };
+    assert_eq!(list.members[0].replica.node.0, members["members"][0]["node"]);
+    assert_eq!(json!(list.roster[0].planned_at), members["roster"][0]["planned_at"]);
+    assert!(list.roster[0].will_vote && list.is_committed == members["committed"]);
+
+    let (Description::Users(list), users) = describe(Subject::Users) else { panic!() };
+    assert_eq!(list.users[0].name, users["users"][0]["name"]);
+    assert_eq!(json!(list.users[0].roles), users["users"][0]["roles"]);
+    assert_eq!(list.roles[&list.users[0].roles[0]].len(), 1);
 }
 
 fn follower(member: &node::MemberStatus) -> node::MemberStatus {
@@ -218,7 +240,6 @@ fn status_fields_are_written() {
         history_cut: Some(CutStatus { reason: CutReason::DiskSpace, before_seq: 1, ago_ms: 1 }),
         ..healthy.clone()
     };
-    let healthy = single_node().node.with_state(healthy);
     let mut split = json!(healthy);
     split["rivals"] = json!([RivalStatus { peer_address: "a:1".to_owned(), cluster_uid: why() }]);
     split["replicas"] = json!(ReplicasStatus { differs_from: vec![2], outliers: vec![2] });

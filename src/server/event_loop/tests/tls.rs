@@ -42,6 +42,7 @@ impl Turning {
             &disk,
             &identity("beach"),
             Some(beachdb_tls::Clients::of(Path::new(CA))),
+            &Default::default(),
         )
         .unwrap();
         let clock = Arc::new(beachdb_env::os::OsClock::new());
@@ -87,7 +88,10 @@ impl Turning {
     fn between_nodes(&mut self) -> PeerTls {
         let name = "beach.example".to_owned();
         let port = PeerPort { identity: identity("beach"), ca: CA.into(), name };
-        let tls = TlsFiles { client: None, peer: Some(port) }.load(&self.disk).unwrap().peer;
+        let tls = TlsFiles { client: None, peer: Some(port) }
+            .load(&self.disk, &Default::default())
+            .unwrap()
+            .peer;
         self.it.cx.peers.set_tls(tls.clone());
         tls.unwrap()
     }
@@ -282,7 +286,7 @@ fn handshakes_of_nodes_use_up_the_budget_of_a_turn() {
     let mut turning = Turning::new(PATIENT);
     let tls = turning.between_nodes();
     let mut nodes: Vec<Guest> =
-        (0..40).map(|_| Guest::new(turning.peer, tls.connect().unwrap())).collect();
+        (0..40).map(|_| Guest::new(turning.peer, tls.connect_to("").unwrap())).collect();
     await_delivery();
     turning.turn();
     await_delivery();
@@ -298,7 +302,7 @@ fn handshakes_of_nodes_use_up_the_budget_of_a_turn() {
 #[test]
 fn what_a_node_sends_is_read_in_one_turn() {
     let mut turning = Turning::new(PATIENT);
-    let mut node = Guest::new(turning.peer, turning.between_nodes().connect().unwrap());
+    let mut node = Guest::new(turning.peer, turning.between_nodes().connect_to("").unwrap());
     // Else the end of what it sends may wait for an acknowledgement.
     node.stream.set_nodelay(true).unwrap();
     turning.until("a handshake", &mut node, |_, node| !node.tls.is_handshaking());

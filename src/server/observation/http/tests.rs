@@ -72,7 +72,7 @@ fn page_of_each_path_and_method() {
 fn readyz_says_why_not() {
     let pages = Fixed(Err("no leader".into()));
     let reply = http_answer(b"GET /readyz HTTP/1.0\r\n\r\n", &pages).unwrap();
-    let reply = String::from_utf8(reply).unwrap();
+    let reply = String::from_utf8(reply.bytes).unwrap();
     assert!(reply.starts_with("HTTP/1.1 503") && reply.ends_with("not ready: no leader\n"));
 }
 

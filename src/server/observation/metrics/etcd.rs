@@ -4,8 +4,8 @@ use super::{BOUNDS, Durations, Info, Kind, Label, LabelValue, Sample, Scrape, TA
 use beachdb_base::NodeId;
 use beachdb_base::trace::Stage;
 use beachdb_base::usage::KeyCounts;
-use beachdb_etcd::internal::{Version, WatchFigure};
 use beachdb_etcd::{CallObserver, Code, GrpcMethod};
+use beachdb_etcd::{Version, WatchFigure};
 use beachdb_node::Figures;
 use beachdb_raft::{Raft, Role};
 use std::cell::{Cell, RefCell, RefMut};

@@ -116,7 +116,7 @@ enum LabelValue {
     Plain(Label),
     /// A member's id, as etcd shows it.
     Hex(u64),
-    Version(beachdb_etcd::internal::Version),
+    Version(beachdb_etcd::Version),
     /// A version without its patch number.
     Release([u16; 2]),
 }

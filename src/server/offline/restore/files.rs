@@ -8,7 +8,7 @@ use beachdb_base::timeline::Choice;
 use beachdb_engine::BulkLoad;
 use beachdb_env::{Clock, Disk, Env, File, IoResult, OpenMode, Random};
 use beachdb_etcd::{SnapshotFile, Source, StoredChange, is_snapshot};
-use beachdb_node::internal::import_members;
+use beachdb_node::import_members;
 use beachdb_node::{BackupFile, ImportedState, RestoreError, RestoreOptions, RestorePlan};
 use std::path::Path;
 use std::sync::Arc;
@@ -159,7 +159,7 @@ pub(crate) fn restore(
     match open(env, &plan.from, report).map_err(refuse)? {
         Opened::Backup(backup) => {
             mark_descent(plan, &backup.regions().next().expect("a backup has a region").members.1);
-            backup.restore_at(env, plan, options, random, choice)?;
+            backup.restore(env, plan, options, random, choice)?;
             Ok(describe(&backup))
         }
         Opened::Etcd(file) => {

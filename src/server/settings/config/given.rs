@@ -178,7 +178,6 @@ impl Given {
     }
 
     /// `--revision-jump` of `beachd recover`.
-    #[doc(hidden)]
     #[must_use]
     pub const fn recovery_jump(&self) -> Option<u64> {
         self.recovery_jump

@@ -21,7 +21,7 @@ use beachdb_base::new_history::NewHistory;
 use beachdb_base::units::show_duration;
 use beachdb_node::Logins;
 use beachdb_sstable::Compression;
-use beachdb_tls::internal::check_cipher_suite;
+use beachdb_tls::check_cipher_suite;
 use clap::{Arg, ValueHint};
 use std::marker::PhantomData;
 use std::path::PathBuf;
@@ -302,7 +302,7 @@ settings! {
     ETCD_MAX_TXN_OPS: usize = { name: "etcd-max-txn-ops", form: Count, metavar: "N", range: (1, u64::MAX, "1 or more"),
         help: "Maximum operations per transaction in etcd's API, instead of 128; a higher value also applies to BeachDB's protocol, so set it on all nodes", ..OF_ETCD }
     ETCD_VERSION: String = { name: "etcd-version", metavar: "VERSION", default: Fixed(beachdb_etcd::ETCD_VERSION),
-        check: |text| text.parse::<beachdb_etcd::internal::Version>().map(drop),
+        check: |text| text.parse::<beachdb_etcd::Version>().map(drop),
         help: "The version of etcd to report, by which clients choose their features", ..OF_ETCD }
     ETCD_JSON: bool = { name: "etcd-json", default: Fixed("true"), help: "Serve etcd's API as JSON, besides gRPC", ..ETCD_SWITCH }
     ETCD_JSON_HOSTS: String = { name: "etcd-json-hosts",

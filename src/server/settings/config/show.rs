@@ -96,7 +96,7 @@ fn check_certificates(
     };
     let mut problems = Vec::new();
     let [client, peer] = ports.map(|port| {
-        let expiring = port.load_with(disk, options)?.expiry_warnings(wall_clock());
+        let expiring = port.load(disk, options)?.expiry_warnings(wall_clock());
         warnings.extend(expiring.into_iter().map(|(_, warning)| warning));
         port.check_dates(disk)
     });

@@ -4,7 +4,7 @@ use super::settings::*;
 use super::{ConfigError, Values};
 use crate::net::tls_config::{ClientPort, PeerPort, TlsFiles, TlsOptions};
 use beachdb_tls::Identity;
-use beachdb_tls::internal::{AllowedNames, Policy};
+use beachdb_tls::{AllowedNames, Policy};
 use std::path::{Path, PathBuf};
 
 pub(super) fn read(s: &Values) -> Result<(TlsFiles, TlsOptions), ConfigError> {

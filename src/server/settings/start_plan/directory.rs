@@ -5,9 +5,9 @@ use crate::offline::etcd_import::{Record, restored_members};
 use crate::offline::forced_start;
 use crate::settings::config::{Values, settings};
 use beachdb_env::Disk;
-use beachdb_etcd::internal::RestoredMembers;
-use beachdb_node::internal::{Seed, stored_identity};
+use beachdb_etcd::RestoredMembers;
 use beachdb_node::{Home, Identity, IdentityError};
+use beachdb_node::{Seed, stored_identity};
 
 /// A file that cannot be read counts as absent here. `Node::open` reports it.
 pub(crate) struct Directory {
@@ -37,7 +37,7 @@ impl Directory {
             identity: stored_identity(disk, dir),
             is_removed: matches!(home, Ok(Home::Removed)),
             has_other_files: lacks_identity && !etcd_dir::is_parent_of_data(disk, dir),
-            etcd_files: etcd_dir::check_with(disk, dir, wal_dir.as_deref()).err(),
+            etcd_files: etcd_dir::check(disk, dir, wal_dir.as_deref()).err(),
             of_etcdutl: restored_members(disk, dir, wal_dir.as_deref()),
             imported: Record::read(disk, dir).map(|record| record.map(|record| record.members)),
             has_chosen_seed: disk.exists(&Seed::of(disk, dir).chosen_dir()).unwrap_or(false),

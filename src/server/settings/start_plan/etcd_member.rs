@@ -15,7 +15,7 @@ use crate::settings::config::settings::{
 use crate::settings::etcd_flags::{Entry, MemberFlags};
 use beachdb_base::NodeId;
 use beachdb_base::limits::MAX_MEMBERS;
-use beachdb_node::internal::handshake::Expectations;
+use beachdb_node::handshake::Expectations;
 
 const LONE_IMPORT: &str = "etcdutl was given only one member, so this node forms a cluster without \
     the others in --initial-cluster; add them again with empty directories";

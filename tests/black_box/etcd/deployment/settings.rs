@@ -115,12 +115,8 @@ fn peer_port_accepts_only_the_allowed_names() {
     let is_accepted = |name: &str| {
         let [tls_ca, tls_cert, tls_key] = ["ca", name, "key"].map(|it| Some(ca.dir().join(it)));
         let tls = beachdb_client::TlsArgs { tls_ca, tls_cert, tls_key, ..Default::default() };
-        beachdb_client::internal::survey(
-            &peer.to_string(),
-            tls.load().unwrap().as_ref(),
-            &Default::default(),
-        )
-        .is_ok()
+        beachdb_client::survey(&peer.to_string(), tls.load().unwrap().as_ref(), &Default::default())
+            .is_ok()
     };
     assert!(is_accepted("a.crt") && !is_accepted("client.crt"));
 }

@@ -22,7 +22,7 @@ use beachdb_raft_log::{
     decode_membership,
 };
 use beachdb_terminal::eprintln;
-use beachdb_wal::internal::{read_from, read_remains};
+use beachdb_wal::read_remains;
 use beachdb_wal::recovery::Chain;
 use beachdb_wal::segment::{ScanEnd, SegmentReader, scan};
 use beachdb_wal::{LogKind, LogPos, Options, Record, RecordKind, SegmentHeader, VERSION, WalError};
@@ -127,8 +127,9 @@ fn shown_from(kind: LogKind, dir: &Path) -> Option<u64> {
 fn cut_short(kind: LogKind, dir: &Path, needed_from: u64) -> Option<WalError> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     let options = Options::new(kind, dir);
-    let refusal = read_from(&disk, &options, needed_from, &mut |_| Ok(())).err()?;
-    let (_, was_cut) = read_remains(&disk, &options, needed_from, &mut |_| Ok(())).ok()?;
+    let options = Options { needed_from, ..options };
+    let refusal = beachdb_wal::read(&disk, &options, &mut |_| Ok(())).err()?;
+    let (_, was_cut) = read_remains(&disk, &options, &mut |_| Ok(())).ok()?;
     was_cut.then_some(refusal)
 }
 
@@ -180,7 +181,7 @@ impl Dump<'_> {
     /// The segments of a directory, as recovery sees them; one by one when it would see none.
     fn chain(&mut self, kind: LogKind, dir: &Path, files: &[PathBuf]) -> io::Result<()> {
         let needed_from = shown_from(kind, dir).unwrap_or(0);
-        let chain = match Chain::read_from(&self.disk, kind, dir, needed_from) {
+        let chain = match Chain::read(&self.disk, kind, dir, needed_from) {
             Ok(chain) => chain,
             Err(error) => {
                 let before = self.faults;

@@ -6,13 +6,13 @@
 //! Each key with a lease must have its link, and no link may outlive its lease.
 
 use super::model::Model;
-use crate::hooks::{SimNode, Verdict, Violation};
+use crate::hooks::{Node, Verdict, Violation};
 use beachdb_base::batch::RESERVED_KEY_END;
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{LINKS_END, LINKS_START, links_of};
 use beachdb_base::{LogIndex, ReplicaId, SequenceNumber};
 use beachdb_env::sim::SimRandom;
-use beachdb_node::{Lookup, ReadFault, Slice, SliceRange, StateMachine};
+use beachdb_node::{Lookup, ReadFault, Slice, SliceRange};
 use beachdb_proto::ScanEntry;
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ impl Sampler {
     ///
     /// # Errors
     /// Some cannot.
-    pub fn readable(node: &SimNode) -> Verdict {
+    pub fn readable(node: &Node) -> Verdict {
         let unreadable = |fault: ReadFault| {
             Violation::new("checkpoints-can-be-restored", format!("{}: {fault}", node.replica()))
         };
@@ -53,7 +53,7 @@ impl Sampler {
 
     /// Everything in this node's state machine is what the model has at its place. A disk that
     /// cannot be read says nothing.
-    pub fn compare(&mut self, model: &Model, node: &SimNode) -> Verdict {
+    pub fn compare(&mut self, model: &Model, node: &Node) -> Verdict {
         if node.last_seq() > model.shown() || node.applied() > model.applied() {
             // It replays what it had applied before the judge knew its place; a later sample
             // will see it.
@@ -126,11 +126,11 @@ fn check_links(
 }
 
 /// All rows from `start` on, as of the node's last sequence number.
-pub fn rows_from(node: &SimNode, start: &[u8]) -> Result<Vec<ScanEntry>, ReadFault> {
+pub fn rows_from(node: &Node, start: &[u8]) -> Result<Vec<ScanEntry>, ReadFault> {
     rows(node, start, None)
 }
 
-fn rows(node: &SimNode, start: &[u8], end: Option<&[u8]>) -> Result<Vec<ScanEntry>, ReadFault> {
+fn rows(node: &Node, start: &[u8], end: Option<&[u8]>) -> Result<Vec<ScanEntry>, ReadFault> {
     let (mut entries, mut start) = (Vec::new(), start.to_vec());
     loop {
         let range = SliceRange {

@@ -182,7 +182,9 @@ impl Client {
 /// A node takes a transaction. The clients of locks and the tenants do not count their attempts.
 pub(super) fn count_attempt(txn: &TxnRef<'_>, history: &mut History) {
     if locks::changes_queue(&txn.outline) || tenants::puts_tenant_key(&txn.outline) {
-        history.sent(WriteId::of_built(&WriteBatch::txn_request(txn).expect("within the limits")));
+        history.sent(WriteId::of_built(
+            &WriteBatch::txn_entry(txn, true, &mut Vec::new()).expect("within the limits"),
+        ));
     }
 }
 

@@ -13,7 +13,7 @@
 //! - hears no other: a node that belongs to a cluster neither answers a message of another cluster
 //!   nor adopts its term
 
-use crate::hooks::{Marks, SimNode, Step, StepKind, Verdict, broken};
+use crate::hooks::{Marks, Node, Step, StepKind, Verdict, broken};
 use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId, Term};
 use beachdb_node::Action;
 use beachdb_raft::Message;
@@ -62,14 +62,14 @@ pub struct Formation {
 }
 
 impl Shown {
-    fn of(node: &SimNode) -> Self {
+    fn of(node: &Node) -> Self {
         let (begun, term) = (!node.raft().membership().is_empty(), node.raft().term());
         Self { replica: node.replica(), cluster: node.cluster(), begun, term }
     }
 }
 
 /// The first members, while they are the ones in force.
-fn first_members(node: &SimNode) -> Option<&Membership> {
+fn first_members(node: &Node) -> Option<&Membership> {
     let raft = node.raft();
     Some(raft.membership()).filter(|m| raft.membership_index() == LogIndex::ZERO && !m.is_empty())
 }
@@ -127,7 +127,7 @@ impl Formation {
     }
 
     /// Checks that all nodes belong to the same cluster.
-    fn belongs(&mut self, node: &SimNode) -> Verdict {
+    fn belongs(&mut self, node: &Node) -> Verdict {
         let (replica, cluster) = (node.replica(), node.cluster());
         if cluster.is_none() {
             return Ok(());
@@ -217,7 +217,7 @@ impl Formation {
     }
 
     /// A node has opened its directory.
-    pub fn node_started(&mut self, slot: usize, node: &SimNode) -> Verdict {
+    pub fn node_started(&mut self, slot: usize, node: &Node) -> Verdict {
         let cluster = node.cluster();
         let had = self.had.remove(&node.replica());
         if had.is_some() && cluster.is_none() {

@@ -15,6 +15,7 @@ use super::model::Model;
 use crate::hooks::{Step, Verdict, Violation};
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_node::Action;
+use beachdb_proto::Reply;
 use beachdb_proto::{ErrorCode, Response, Staleness};
 use beachdb_raft::LogView as _;
 use std::collections::VecDeque;
@@ -50,7 +51,9 @@ impl Fresh {
             *slot = Slot { life: step.life, ..Slot::default() };
         }
         for effect in step.effects {
-            let Action::Reply { origin, response, .. } = effect else { continue };
+            let Action::Reply { origin, reply: Reply::Done(response), .. } = effect else {
+                continue;
+            };
             match response {
                 Response::Stale { staleness, .. } => {
                     if let Some(index) = slot.left_out(step.local, *staleness) {

@@ -5,7 +5,7 @@
 //! less time. Where all disks are as slow, or a majority cannot be reached, the leader leads on.
 //! The rule is the node's own, so it must have held for a while: a leader looks at each heartbeat.
 
-use crate::hooks::{SimNode, Step, StepKind, Verdict, Violation};
+use crate::hooks::{Node, Step, StepKind, Verdict, Violation};
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_raft::{ProgressState, Role};
 
@@ -55,7 +55,7 @@ impl HungDisk {
     }
 }
 
-fn can_be_replaced(now: Nanos, node: &SimNode) -> bool {
+fn can_be_replaced(now: Nanos, node: &Node) -> bool {
     if node.raft().role() != Role::Leader {
         return false;
     }

@@ -63,15 +63,16 @@ use super::marks;
 use super::rest::Rest;
 use super::space::Space;
 use super::tombstones::Tombstones;
-use crate::hooks::{Marks, Setup, SimNode, Step, StopKind, Verdict, broken};
+use crate::hooks::{Marks, Node, Setup, Step, StopKind, Verdict, broken};
 use crate::shape::Begin;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX};
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use beachdb_node::{Action, Observed, Origin};
+use beachdb_proto::Reply;
 use beachdb_proto::Response;
-use beachdb_proto::internal::{Command, Operation};
+use beachdb_proto::{Command, Operation};
 use beachdb_raft::message::{Append, AppendOutcome, Body, SnapshotOutcome};
 use beachdb_raft::{LogView, Message, Role};
 use std::cell::RefCell;
@@ -688,7 +689,7 @@ impl Judge {
     }
 
     /// Checks that a restarted node still has the term, the vote, and the entry that it promised.
-    fn check_promises(&self, node: &SimNode) -> Verdict {
+    fn check_promises(&self, node: &Node) -> Verdict {
         let replica = node.replica();
         let Some(promises) = self.promises.get(&replica) else { return Ok(()) };
 
@@ -758,20 +759,22 @@ impl Judge {
             Action::Observed(observed) => self.check_observed(step, observed),
             Action::Reply {
                 origin,
-                response:
-                    Response::Value { .. }
-                    | Response::NotFound { .. }
-                    | Response::Values(_)
-                    | Response::Scan(_),
+                reply:
+                    Reply::Done(
+                        Response::Value { .. }
+                        | Response::NotFound { .. }
+                        | Response::Values(_)
+                        | Response::Scan(_),
+                    ),
                 ..
             } => {
                 let known = Known::of(&self.memberships, &self.history.borrow().model);
                 self.reads.check(step, *origin, &self.leaders, known)
             }
-            Action::Reply { response: Response::Stale { staleness, .. }, .. } => {
+            Action::Reply { reply: Reply::Done(Response::Stale { staleness, .. }), .. } => {
                 self.check_was_added(step, staleness.applied_index)
             }
-            Action::Reply { response: Response::Written { index, .. }, .. } => {
+            Action::Reply { reply: Reply::Done(Response::Written { index, .. }), .. } => {
                 let applied = step.node.applied();
                 if *index > applied {
                     let what = format!(
@@ -790,7 +793,7 @@ impl Judge {
 // The events of a run.
 impl Judge {
     /// A node has opened its directory, and has not taken a step yet.
-    pub fn node_started(&mut self, now: Nanos, slot: usize, node: &SimNode) -> Verdict {
+    pub fn node_started(&mut self, now: Nanos, slot: usize, node: &Node) -> Verdict {
         let replica = node.replica();
         self.marks.started(now, slot, node);
         self.last_state[slot] = RaftState {
@@ -918,7 +921,7 @@ impl Judge {
     }
 
     /// This node has opened a restored checkpoint.
-    pub fn restored(&mut self, node: &SimNode) -> Verdict {
+    pub fn restored(&mut self, node: &Node) -> Verdict {
         content::Sampler::readable(node)?;
         self.content.compare(&self.history.borrow().model, node)
     }
@@ -930,7 +933,7 @@ impl Judge {
     }
 
     /// The faults and the clients have stopped, and these nodes have converged.
-    pub fn finish<'a>(&mut self, mut nodes: impl Iterator<Item = &'a SimNode>) -> Verdict {
+    pub fn finish<'a>(&mut self, mut nodes: impl Iterator<Item = &'a Node>) -> Verdict {
         let mut history = self.history.borrow_mut();
         history.verdict()?;
         nodes.try_for_each(|node| self.content.compare(&history.model, node))?;
@@ -988,7 +991,7 @@ fn check_lone_voter(step: &Step<'_>) -> Verdict {
 
 /// The membership in force was set by an entry in the log. This is checked until the entry is
 /// committed; after that it cannot be removed.
-fn check_membership_entry(node: &SimNode) -> Verdict {
+fn check_membership_entry(node: &Node) -> Verdict {
     let index = node.raft().membership_index();
     if index <= node.raft().commit() {
         return Ok(());

@@ -1,11 +1,12 @@
 //! Marks: rare events that a swarm must have covered. Each is counted where it can be observed from
 //! outside. A swarm in which one of [`ALL`] never happens fails.
 
-use crate::hooks::{Marks, Setup, SimNode, Step, StepKind, StopKind};
+use crate::hooks::{Marks, Node, Setup, Step, StepKind, StopKind};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::Lane;
 use beachdb_env::sim::CrashKind;
-use beachdb_node::{Action, EntryOutcome, Observed, StateMachine as _};
+use beachdb_node::{Action, EntryOutcome, Observed};
+use beachdb_proto::Reply;
 use beachdb_proto::{ErrorCode, Response};
 use beachdb_raft::message::{AppendOutcome, Body, SnapshotOutcome};
 use beachdb_raft::{LogView, Message, Role, Trace};
@@ -255,7 +256,7 @@ impl Watch {
     }
 
     /// A process came up.
-    pub fn started(&mut self, now: Nanos, slot: usize, node: &SimNode) {
+    pub fn started(&mut self, now: Nanos, slot: usize, node: &Node) {
         let recovery = node.status(now).recovery;
         if recovery.iter().any(|line| line.contains("; cut: ")) {
             self.hit(TAIL_CUT);
@@ -289,8 +290,8 @@ impl Watch {
     pub fn after_step(&mut self, step: &Step<'_>) {
         let node = step.node;
         let leads = node.role() == Role::Leader;
-        let compacts = node.machine().engine().is_compacting();
-        let flushes = node.machine().engine().is_working();
+        let compacts = node.engine().is_compacting();
+        let flushes = node.engine().is_working();
         for effect in step.effects {
             match effect {
                 Action::Send(message) => {
@@ -303,7 +304,7 @@ impl Watch {
                     self.message(step.slot, message);
                 }
                 Action::Observed(observed) => self.observed(step.slot, observed),
-                Action::Reply { response, .. } => self.reply(leads, response),
+                Action::Reply { reply: Reply::Done(response), .. } => self.reply(leads, response),
                 _ => {}
             }
         }
@@ -348,7 +349,7 @@ impl Watch {
         if !matches!(step.kind, StepKind::Job(Lane::Manifest | Lane::Read | Lane::Replica)) {
             return;
         }
-        let stats = step.node.machine().engine().stats();
+        let stats = step.node.engine().stats();
         let lookups = step.node.condition_stats().lookups;
         let now = [stats.compactions, stats.tables_moved, stats.tombstones_dropped, lookups];
         let before = std::mem::replace(&mut self.slots[step.slot].counted, now);

@@ -5,7 +5,7 @@ use super::formation::Formation;
 use super::history::History;
 use super::judge::Judge;
 use super::{etcd, holders, overwriter, pipelines, users, watchers};
-use crate::hooks::{Clients, LoopId, Marks, Setup, SimNode, Step, StopKind, Verdict, Violation};
+use crate::hooks::{Clients, LoopId, Marks, Node, Setup, Step, StopKind, Verdict, Violation};
 use crate::lifecycle::LifecycleRules;
 use crate::regions::RegionRules;
 use crate::shape::Begin;
@@ -13,7 +13,7 @@ use crate::world::Machine;
 use beachdb_base::{ClusterUid, Nanos, ReplicaId};
 use beachdb_env::sim::CrashKind;
 use beachdb_node::Origin;
-use beachdb_proto::internal::Command;
+use beachdb_proto::Command;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -73,7 +73,7 @@ impl Rules {
     }
 
     /// The judge of a node's group. Among several clusters, a blank node has none.
-    fn judge(&mut self, id: LoopId, node: &SimNode) -> Option<&mut Judge> {
+    fn judge(&mut self, id: LoopId, node: &Node) -> Option<&mut Judge> {
         let (setup, uid) = (&self.setup, node.cluster());
         let group = match setup.begin {
             Begin::Given | Begin::Forms => ONLY_GROUP,
@@ -89,7 +89,7 @@ impl Rules {
     }
 
     /// A node has opened its directory, and has not taken a step yet.
-    pub fn opened(&mut self, now: Nanos, id: LoopId, node: &SimNode) -> Verdict {
+    pub fn opened(&mut self, now: Nanos, id: LoopId, node: &Node) -> Verdict {
         match self.setup.begin {
             Begin::Operator => self.lifecycle.opened(id.slot, node),
             Begin::Regions => self.regions.opened(id, node)?,
@@ -103,7 +103,7 @@ impl Rules {
         &mut self,
         now: Nanos,
         id: LoopId,
-        node: &SimNode,
+        node: &Node,
         origin: Origin,
         command: &Command<'_>,
     ) {

@@ -13,6 +13,7 @@ use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_node::{Action, Observed, Origin};
+use beachdb_proto::Reply;
 use beachdb_proto::{ErrorCode, Opcode, Response};
 use std::collections::BTreeMap;
 
@@ -60,7 +61,9 @@ impl Space {
             }
         }
         for effect in step.effects {
-            let Action::Reply { origin, opcode, response, .. } = effect else { continue };
+            let Action::Reply { origin, opcode, reply: Reply::Done(response), .. } = effect else {
+                continue;
+            };
             let has_led = slot.let_in.remove(origin);
             let let_in = has_led.is_some();
             match response {
@@ -97,7 +100,7 @@ fn check_refused_renewal(step: &Step<'_>, message: &str) -> Verdict {
     let node = step.node;
     let free = node.status(step.local).disk_free_bytes.unwrap_or_default();
     let can_write = message.contains("bytes are free on the disk")
-        && node.machine().engine().read_only_reason().is_none();
+        && node.engine().read_only_reason().is_none();
     if !can_write || free < node.config().reserve_bytes / 4 * 3 {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 //! messages that the members have exchanged.
 
 use super::broken;
-use crate::hooks::{SimNode, Step, Verdict};
+use crate::hooks::{Node, Step, Verdict};
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId};
 use beachdb_node::{Action, Observed};
 use beachdb_raft::message::{AppendOutcome, Body, SnapshotOutcome};
@@ -44,7 +44,7 @@ impl ChangeRules {
         self.added.get(&replica).copied()
     }
 
-    pub fn check(&mut self, step: &Step<'_>, node: &SimNode) -> Verdict {
+    pub fn check(&mut self, step: &Step<'_>, node: &Node) -> Verdict {
         for effect in step.effects {
             match effect {
                 Action::Send(message) if let Some(index) = reported_index(&message.body) => {
@@ -88,7 +88,7 @@ impl ChangeRules {
         Ok(())
     }
 
-    fn check_removal(&self, step: &Step<'_>, node: &SimNode, before: &Membership) -> Verdict {
+    fn check_removal(&self, step: &Step<'_>, node: &Node, before: &Membership) -> Verdict {
         let after = node.raft().membership();
         if after.members().count() >= before.members().count() {
             return Ok(());

@@ -7,7 +7,7 @@ use super::broken;
 use super::calls::Call;
 use super::promises::{Promises, Reply, Source};
 use crate::check::history::History;
-use crate::hooks::{SimNode, Step, Verdict};
+use crate::hooks::{Node, Step, Verdict};
 use beachdb_base::change::Change;
 use beachdb_base::{ClusterUid, LeaseId, LogIndex, Membership, Nanos, ReplicaId, SequenceNumber};
 use beachdb_node::{Action, Observed};
@@ -83,7 +83,7 @@ impl Cluster {
     }
 
     /// One of its nodes has taken a step.
-    pub fn observe(&mut self, now: Nanos, node: &SimNode) {
+    pub fn observe(&mut self, now: Nanos, node: &Node) {
         self.follow_members(node);
 
         let (index, members) = &self.members;
@@ -95,7 +95,7 @@ impl Cluster {
         }
     }
 
-    fn follow_members(&mut self, node: &SimNode) {
+    fn follow_members(&mut self, node: &Node) {
         let raft = node.raft();
         let Some((index, members)) = raft.membership_at(raft.commit()) else { return };
         if *index > self.members.0 || self.members.1.is_empty() {

@@ -8,8 +8,8 @@ use crate::hooks::{Verdict, Violation};
 use crate::wire::{Arrival, Channel, FrameConnection, GrpcConnection};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::Txn;
-use beachdb_proto::internal::{Survey, SurveyReply};
 use beachdb_proto::{AdminRequest, Request, Response};
+use beachdb_proto::{Survey, SurveyReply};
 
 /// The deadline of each command.
 const DEADLINE_MS: u32 = 5_000;

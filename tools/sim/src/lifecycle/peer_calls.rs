@@ -4,13 +4,13 @@
 //! TLS the observer cannot read the frames, so those runs check only the permissions.
 
 use super::clusters::Cluster;
-use crate::hooks::SimNode;
+use crate::hooks::Node;
 use crate::sockets::{Tap, host_at};
 use crate::world::{Deployment, Flags};
 use beachdb_base::hash::key_hash;
 use beachdb_base::{ClusterUid, LogIndex, ReplicaId};
 use beachdb_node::NodeState;
-use beachdb_node::internal::handshake::Remarks;
+use beachdb_node::handshake::Remarks;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::peer::{self, PeerFrame};
 use bytes::Bytes;
@@ -62,20 +62,20 @@ fn first_frame(bytes: &[u8]) -> Option<Bytes> {
 
 impl PeerCalls {
     /// Whether a different cluster has expected a member at this node's address.
-    pub fn has_expected(&self, node: &SimNode) -> bool {
+    pub fn has_expected(&self, node: &Node) -> bool {
         let clusters = self.expected.get(&node.config().peer_address);
         clusters.is_some_and(|all| all.iter().any(|cluster| *cluster != node.cluster()))
     }
 
     /// Whether an inquiry has connected this node with another one that has data.
-    pub fn has_met_rival(&self, node: &SimNode) -> bool {
+    pub fn has_met_rival(&self, node: &Node) -> bool {
         self.answered.contains(&node.replica()) || self.asked.contains(&node.config().peer_address)
     }
 
     /// Takes a step of the process of `node`. While the network `is_quiet`, no answer is late.
     pub fn take(
         &mut self,
-        node: &SimNode,
+        node: &Node,
         cluster: &Cluster,
         flags: &Flags,
         deployment: Deployment,
@@ -100,7 +100,7 @@ impl PeerCalls {
         }
     }
 
-    fn dialed(&mut self, node: &SimNode, cluster: &Cluster, id: u64, address: String) {
+    fn dialed(&mut self, node: &Node, cluster: &Cluster, id: u64, address: String) {
         if node.is_inquiring() {
             let inquiry = Inquiry {
                 asker: node.replica(),
@@ -128,7 +128,7 @@ impl PeerCalls {
         }
     }
 
-    fn answered(&mut self, node: &SimNode, cluster: &Cluster, id: u64) {
+    fn answered(&mut self, node: &Node, cluster: &Cluster, id: u64) {
         let Some(inquiry) = self.inquiries.get_mut(&id).filter(|_| !node.is_blank()) else {
             return;
         };
@@ -150,7 +150,7 @@ impl PeerCalls {
 
 /// The claim in the first bytes that a node has read. Under etcd's flags, a blank node takes any
 /// number as its own, and any other node accepts the number if the claim has its name.
-fn claim_in(request: &[u8], node: &SimNode, flags: &Flags) -> Option<Obligation> {
+fn claim_in(request: &[u8], node: &Node, flags: &Flags) -> Option<Obligation> {
     let (is_etcd, name) = (flags.is_etcd, flags.member_name());
     let Ok(PeerFrame::Hello(hello)) = peer::decode(first_frame(request)?) else { return None };
     let is_planned = hello.features & INVITATION != 0;

@@ -10,12 +10,12 @@ use super::programs::ProgramRules;
 use super::promises::{Reply, Source};
 use super::states::StateRules;
 use crate::api::describe_response;
-use crate::hooks::{Marks, SimNode, Step, StepKind, Verdict, Violation};
+use crate::hooks::{Marks, Node, Step, StepKind, Verdict, Violation};
 use crate::sockets::Tap;
 use crate::world::{Deployment, Flags};
 use beachdb_base::{ClusterUid, LogIndex, Nanos, NodeId, ReplicaId};
 use beachdb_node::{Action, NodeState};
-use beachdb_proto::internal::{Command, Operation};
+use beachdb_proto::{Command, Operation};
 use beachdb_proto::{ErrorCode, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -138,7 +138,7 @@ impl LifecycleRules {
     }
 
     /// A node is about to take a command.
-    pub fn check_command(&mut self, node: &SimNode, command: &Command<'_>) -> Verdict {
+    pub fn check_command(&mut self, node: &Node, command: &Command<'_>) -> Verdict {
         let Operation::Watch(watch) = &command.operation else { return Ok(()) };
         self.programs.check_watch(self.clusters.family(node.cluster()), watch.start, watch.from)
     }
@@ -157,7 +157,7 @@ impl LifecycleRules {
     }
 
     /// A node has opened its directory, and has not taken a step yet.
-    pub fn opened(&mut self, slot: usize, node: &SimNode) {
+    pub fn opened(&mut self, slot: usize, node: &Node) {
         if !node.is_blank()
             && !self.clusters.contains(node.cluster())
             && let Some((source, voters)) = self.restores.remove(&slot)
@@ -175,7 +175,7 @@ impl LifecycleRules {
     /// The process of `node` has done this with a connection to another machine.
     pub fn tapped(
         &mut self,
-        (slot, node): (usize, &SimNode),
+        (slot, node): (usize, &Node),
         flags: &Flags,
         deployment: Deployment,
         is_quiet: bool,
@@ -249,7 +249,9 @@ impl LifecycleRules {
         // Entries come first, because a reply may precede the observation of its entry.
         self.clusters.apply(step)?;
         for effect in step.effects {
-            if let Action::Reply { origin, response, .. } = effect {
+            if let Action::Reply { origin, reply: beachdb_proto::Reply::Done(response), .. } =
+                effect
+            {
                 self.check_reply(now, node, origin.request_id, response)?;
             }
         }
@@ -267,7 +269,7 @@ impl LifecycleRules {
     }
 
     /// Replicas that serve together are equal at one index, and no node reports otherwise.
-    fn check_equality(&mut self, slot: usize, node: &SimNode) -> Verdict {
+    fn check_equality(&mut self, slot: usize, node: &Node) -> Verdict {
         let is_old_image = self.rolled_back.contains(&slot);
         let may_differ = self.has_grown_image || node.raft().membership().voter_count() <= 1;
         if node.is_ready() && !(is_old_image && may_differ) {
@@ -283,7 +285,7 @@ impl LifecycleRules {
         Ok(())
     }
 
-    fn check_reply(&mut self, now: Nanos, node: &SimNode, id: u64, response: &Response) -> Verdict {
+    fn check_reply(&mut self, now: Nanos, node: &Node, id: u64, response: &Response) -> Verdict {
         let Some(Pending { call, sent_at, ban, .. }) = self.pending.remove(&id) else {
             return Ok(());
         };
@@ -306,7 +308,7 @@ impl LifecycleRules {
         verdict.map_err(|it| with_call(it, &reply))
     }
 
-    fn count(&mut self, node: &SimNode, response: &Response) {
+    fn count(&mut self, node: &Node, response: &Response) {
         let is_derived = !self.clusters.get(node.cluster()).was_founded_empty();
         let mark = match (response, node.state()) {
             (Response::Error(_), NodeState::Restored) => REFUSED_RESTORED,
@@ -325,7 +327,7 @@ impl LifecycleRules {
 }
 
 impl Replica {
-    fn observe(&mut self, step: &Step<'_>, node: &SimNode) -> Verdict {
+    fn observe(&mut self, step: &Step<'_>, node: &Node) -> Verdict {
         if self.synced > LogIndex::ZERO && self.cluster != node.cluster() {
             return broken(
                 "clusters-never-mix",

@@ -7,8 +7,8 @@ use crate::hooks::Verdict;
 use crate::world::Intent;
 use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
-use beachdb_node::internal::Seed;
-use beachdb_proto::internal::{Founding, Survey};
+use beachdb_node::Seed;
+use beachdb_proto::{Founding, Survey};
 use serde_json::json;
 use std::path::Path;
 

@@ -7,7 +7,7 @@ use super::backups::Backup;
 use super::disks::Image;
 use super::rules::LifecycleRules;
 use super::{Task, Tools, broken};
-use crate::hooks::{Marks, SimNode, Verdict, Violation};
+use crate::hooks::{Marks, Node, Verdict, Violation};
 use crate::shape::pick;
 use crate::world::LIVENESS_TIMEOUTS;
 use crate::world::{DEFAULT_NAME, Intent, Machine, Owner, World};
@@ -77,12 +77,12 @@ impl Site {
         &self.world.machines[slot]
     }
 
-    pub fn node(&self, slot: usize) -> Option<&SimNode> {
+    pub fn node(&self, slot: usize) -> Option<&Node> {
         self.machine(slot).node()
     }
 
     pub fn state(&self, slot: usize) -> Option<NodeState> {
-        self.node(slot).map(SimNode::state)
+        self.node(slot).map(Node::state)
     }
 
     pub fn address(&self, slot: usize) -> String {
@@ -90,7 +90,7 @@ impl Site {
     }
 
     /// The slot and the node of the cluster's newest leader.
-    pub fn leader(&self) -> Option<(usize, &SimNode)> {
+    pub fn leader(&self) -> Option<(usize, &Node)> {
         let slots =
             (0..self.world.machines.len()).filter(|it| !self.rules().rolled_back.contains(it));
         let nodes = slots.filter_map(|slot| Some((slot, self.node(slot)?)));

@@ -6,7 +6,7 @@
 use super::broken;
 use super::clusters::Cluster;
 use super::peer_calls::PeerCalls;
-use crate::hooks::{SimNode, Step, StepKind, Verdict};
+use crate::hooks::{Node, Step, StepKind, Verdict};
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_node::{Bootstrap, NodeState};
 
@@ -37,12 +37,12 @@ pub struct StateRules {
     process: Process,
 }
 
-fn is_sole_voter(node: &SimNode) -> bool {
+fn is_sole_voter(node: &Node) -> bool {
     node.raft().membership().voters().eq([node.replica()])
 }
 
 impl StateRules {
-    pub fn started(&mut self, node: &SimNode) {
+    pub fn started(&mut self, node: &Node) {
         let is_lone =
             matches!(&node.config().bootstrap, Bootstrap::Initial(list) if list.len() == 1);
         let may_found = is_lone && node.is_blank();
@@ -52,7 +52,7 @@ impl StateRules {
 
     /// The node has read the HELLO of a different cluster that calls it as a member. A restored
     /// cluster only plans this member, so it stops only a new cluster.
-    pub fn claimed(&mut self, node: &SimNode, own: &Cluster, is_planned: bool) {
+    pub fn claimed(&mut self, node: &Node, own: &Cluster, is_planned: bool) {
         let is_founder = self.process.may_found || is_sole_voter(node) && own.was_founded_empty();
         if is_founder && (!is_planned || self.process.has_founded) {
             self.process.is_claimed = true;
@@ -65,7 +65,7 @@ impl StateRules {
     }
 
     /// The rule that the node would break if it served a client now.
-    pub fn ban(&self, node: &SimNode, cluster: &Cluster) -> Option<&'static str> {
+    pub fn ban(&self, node: &Node, cluster: &Cluster) -> Option<&'static str> {
         if self.process.is_second_restore {
             return Some("second-restore-serves-nothing");
         }
@@ -107,7 +107,7 @@ impl StateRules {
         Ok(())
     }
 
-    fn check_founding(&mut self, step: &Step<'_>, node: &SimNode) -> Verdict {
+    fn check_founding(&mut self, step: &Step<'_>, node: &Node) -> Verdict {
         let process = &mut self.process;
         if process.joins && !node.is_blank() {
             process.joins = false;
@@ -141,7 +141,7 @@ impl StateRules {
     }
 
     /// A node needs a reason to stop serving.
-    fn check_state(&mut self, node: &SimNode, cluster: &Cluster, calls: &PeerCalls) -> Verdict {
+    fn check_state(&mut self, node: &Node, cluster: &Cluster, calls: &PeerCalls) -> Verdict {
         let (state, me) = (node.state(), node.replica());
         if self.process.state.replace(state) == Some(state) {
             return Ok(());

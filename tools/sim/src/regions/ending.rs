@@ -5,7 +5,7 @@ use super::clients::first_map;
 use super::models::number_in;
 use super::site::{Ask, DEADLINE_MS, place_of};
 use super::{KEYS, Run, Verdict, key};
-use crate::hooks::{SimNode, broken};
+use crate::hooks::{Node, broken};
 use crate::world::Machine;
 use beachdb_base::RegionId;
 use beachdb_base::region::RegionMap;
@@ -119,7 +119,7 @@ impl Run {
     /// The first answer at these addresses that is a result or `MOVED`.
     fn ask_any(&mut self, addresses: &[String], ask: &Ask) -> Verdict<Response> {
         for at in addresses.iter().filter_map(|address| place_of(address)) {
-            if self.site.replica(at).is_none_or(SimNode::is_blank) {
+            if self.site.replica(at).is_none_or(Node::is_blank) {
                 continue;
             }
             let origin = self.site.ask(CONN, at, ask, true);

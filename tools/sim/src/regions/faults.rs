@@ -5,7 +5,7 @@ use super::models::Models;
 use super::operator::Operator;
 use super::site::{Site, slot_of};
 use crate::faults::Fault;
-use crate::hooks::SimNode;
+use crate::hooks::Node;
 use crate::shape::between;
 use crate::world::{CrashPlan, DATA_DIR, Intent, Machine, new_disk};
 use beachdb_base::batch::BatchRef;
@@ -13,7 +13,7 @@ use beachdb_base::region::KeysChange;
 use beachdb_base::{NodeId, RegionId};
 use beachdb_env::sim::CrashKind;
 use beachdb_env::{Lane, Random};
-use beachdb_node::{StateMachine, region_dir};
+use beachdb_node::region_dir;
 use beachdb_raft::LogView;
 
 /// A crash that is aimed at a split strikes within this many changes of the disk. The job that
@@ -41,7 +41,7 @@ enum Aimed {
 }
 
 /// The child of the split at which the apply of a replica stands.
-fn waits_at_split(node: &SimNode) -> Option<RegionId> {
+fn waits_at_split(node: &Node) -> Option<RegionId> {
     let next = node.applied().next();
     let is_there = next <= node.raft().commit()
         && next >= node.log().first_index()

@@ -6,12 +6,12 @@
 //! written once.
 
 use super::{ELECTION_TIMEOUT_MS, KEYS, Verdict, key};
-use crate::hooks::{SimNode, broken};
+use crate::hooks::{Node, broken};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::hash::key_hash;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, RegionMap};
 use beachdb_base::{LogIndex, RegionId, ReplicaId, SequenceNumber, Term};
-use beachdb_node::{Action, EntryOutcome, Lookup, Observed, StateMachine};
+use beachdb_node::{Action, EntryOutcome, Lookup, Observed};
 use beachdb_proto::{ErrorCode, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,7 +124,7 @@ impl Models {
     }
 
     /// A replica has started on this disk of its machine.
-    pub fn opened(&mut self, region: RegionId, node: &SimNode, disk: u64) -> Verdict {
+    pub fn opened(&mut self, region: RegionId, node: &Node, disk: u64) -> Verdict {
         let id = node.replica();
         match *self.replicas.entry((region, id)).or_insert(Some(disk)) {
             None => broken("no removed replica returns", format!("{id} of region {region}")),
@@ -145,7 +145,7 @@ impl Models {
         &mut self,
         now_ms: u64,
         region: RegionId,
-        node: &SimNode,
+        node: &Node,
         actions: &[Action],
     ) -> Verdict<Vec<RegionId>> {
         let (id, mut children, mut is_new_state) = (node.replica(), Vec::new(), false);
@@ -234,7 +234,7 @@ impl Models {
     }
 
     /// The range and the keys of a replica are those of the model at its last applied entry.
-    pub fn check_state(&self, region: RegionId, node: &SimNode) -> Verdict {
+    pub fn check_state(&self, region: RegionId, node: &Node) -> Verdict {
         let (applied, who) = (node.applied(), format!("{} of region {region}", node.replica()));
         let is_before = |(at, _): Moment| at <= applied;
         let model = self.models.get(&region);

@@ -5,7 +5,7 @@
 
 use super::site::{Ask, DEADLINE_MS, Place, Site};
 use super::{KEYS, key};
-use crate::hooks::SimNode;
+use crate::hooks::Node;
 use beachdb_base::{MemberRole, Membership, NodeId, RegionId};
 use beachdb_node::Origin;
 use beachdb_proto::{AdminRequest, Response};
@@ -152,7 +152,7 @@ impl Operator {
             .entry(region)
             .or_insert_with(|| members.members().map(|member| member.replica.node).collect());
         for node in goal.iter().copied() {
-            let running = site.replica((node, region)).map(SimNode::replica);
+            let running = site.replica((node, region)).map(Node::replica);
             let command = match (running, members.member(node)) {
                 (None, _) => {
                     return Ok(Some((
@@ -187,7 +187,7 @@ impl Operator {
 
     fn drop_stray(site: &Site, region: RegionId, members: &Membership) -> Option<(Place, Ask)> {
         let strays = site.replicas_of(region).filter(|replica| replica.region().is_some());
-        let stray = strays.map(SimNode::replica).find(|id| members.member(id.node).is_none())?;
+        let stray = strays.map(Node::replica).find(|id| members.member(id.node).is_none())?;
         Some(((stray.node, region), Ask::Drop(stray.incarnation)))
     }
 
@@ -198,7 +198,7 @@ impl Operator {
             let mut maps = site
                 .replicas_of(**other)
                 .filter(|replica| replica.is_ready())
-                .map(SimNode::region_map);
+                .map(Node::region_map);
             maps.any(|map| map.get(own.id).is_none_or(|known| known.addresses != own.addresses))
         };
         let receiver = regions.iter().filter(|other| **other != own.id).find(is_outdated)?;

@@ -4,12 +4,13 @@ use super::MACHINES;
 use super::faults::step_of_split;
 use super::models::Models;
 use super::site::{Place, slot_of};
-use crate::hooks::{LoopId, SimNode, Step, StepKind, Verdict, broken};
+use crate::hooks::{LoopId, Node, Step, StepKind, Verdict, broken};
 use crate::world::{DATA_DIR, Machine, World};
 use beachdb_base::NodeId;
 use beachdb_env::sim::CrashKind;
 use beachdb_node::{Action, Home, Observed, Origin, region_dir};
-use beachdb_proto::internal::{Command, Operation};
+use beachdb_proto::Reply;
+use beachdb_proto::{Command, Operation};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -28,7 +29,7 @@ pub struct RegionRules {
 }
 
 impl RegionRules {
-    pub fn opened(&mut self, id: LoopId, node: &SimNode) -> Verdict {
+    pub fn opened(&mut self, id: LoopId, node: &Node) -> Verdict {
         self.models.opened(id.region, node, self.wipes[id.slot])
     }
 
@@ -66,7 +67,7 @@ impl RegionRules {
 
         for action in step.effects {
             match action {
-                Action::Reply { origin, response, .. } => {
+                Action::Reply { origin, reply: Reply::Done(response), .. } => {
                     if let Some(key) = self.gets.remove(&(step.life, *origin)) {
                         self.models.read(now_ms, region, &key, response)?;
                     }

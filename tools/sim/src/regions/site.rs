@@ -2,7 +2,7 @@
 //! millisecond.
 
 use super::{MACHINES, RegionRules, Verdict, nodes};
-use crate::hooks::{ClientPort, Clients, SimNode};
+use crate::hooks::{ClientPort, Clients, Node};
 use crate::shape::pick;
 use crate::sockets::host_at;
 use crate::world::{World, client_socket};
@@ -10,7 +10,7 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{Nanos, NodeId, RegionId, SequenceNumber};
 use beachdb_env::sim::SimRandom;
 use beachdb_node::Origin;
-use beachdb_node::testing::internal::newest_leader;
+use beachdb_node::testing::newest_leader;
 use beachdb_proto::{
     AdminRequest, HelloRequest, Opcode, RegionRequest, Request, Response, ScanRange, ScanRequest,
 };
@@ -153,17 +153,17 @@ impl Site {
         self.rules().models.map().iter().map(|region| region.id).collect()
     }
 
-    pub fn replica(&self, (node, region): Place) -> Option<&SimNode> {
+    pub fn replica(&self, (node, region): Place) -> Option<&Node> {
         self.world.machines[slot_of(node)].node_of(region)
     }
 
     /// The running replicas of a region.
-    pub fn replicas_of(&self, region: RegionId) -> impl Iterator<Item = &SimNode> {
+    pub fn replicas_of(&self, region: RegionId) -> impl Iterator<Item = &Node> {
         nodes().filter_map(move |node| self.replica((node, region)))
     }
 
     /// The leader with the highest term.
-    pub fn leader(&self, region: RegionId) -> Option<&SimNode> {
+    pub fn leader(&self, region: RegionId) -> Option<&Node> {
         newest_leader(self.replicas_of(region))
     }
 

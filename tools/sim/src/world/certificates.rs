@@ -7,7 +7,7 @@ use crate::shape::MAX_NODES;
 use crate::sockets::{ip_of, name_of};
 use crate::world::new_disk;
 use beachdb_env::sim::SimDisk;
-use beachdb_tls::internal::NODE_NAME;
+use beachdb_tls::NODE_NAME;
 use beachdb_tls::{ClientTls, Identity};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::path::Path;

@@ -19,7 +19,7 @@ use crate::hooks::{Verdict, Violation};
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId};
 use beachdb_env::Random;
 use beachdb_env::sim::{CrashKind, SimClock, SimRandom};
-use beachdb_node::testing::internal::Host;
+use beachdb_node::testing::Host;
 use beachdb_node::{NodeConfig, RestorePlan, restore};
 use beachdb_proto::{AdminRequest, Request};
 use beachdb_raft::LogView as _;
@@ -79,7 +79,7 @@ impl World {
             disk.crash_at(disk.op_count() + random.below(60));
         }
         let outcome = loop {
-            let outcome = restore(&host.env(), &plan);
+            let outcome = restore(&host.env(), &plan, &Default::default(), &mut None);
             if !disk.is_down() {
                 break outcome;
             }

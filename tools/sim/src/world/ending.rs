@@ -30,11 +30,11 @@ use super::machine::{Goal, Health, Machine};
 use super::{World, copies, logins, meddler, operator, rot};
 use crate::check::content::rows_from;
 use crate::faults;
-use crate::hooks::{SimNode, Verdict, Violation};
+use crate::hooks::{Node, Verdict, Violation};
 use crate::shape::Begin;
 use beachdb_base::{LogIndex, Membership};
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
-use beachdb_node::{ReadFault, StateMachine};
+use beachdb_node::ReadFault;
 use beachdb_raft::LogView as _;
 
 /// Longest election timeouts (twice the shortest one) that a healthy quorum may take to elect,
@@ -210,13 +210,13 @@ impl World {
     /// Returns whether there is a leader. If not, every node must report why.
     fn settle_formation(&mut self) -> Result<bool, Violation> {
         self.start_all()?;
-        let led = |world: &Self| world.leader_node().is_some_and(SimNode::is_ready);
+        let led = |world: &Self| world.leader_node().is_some_and(Node::is_ready);
         if self.wait_for(LIVENESS_TIMEOUTS, led)? {
             let leader = self.leader_node();
-            let cluster = leader.map(SimNode::cluster);
+            let cluster = leader.map(Node::cluster);
             self.operator.is_established = true;
             for slot in 0..self.machines.len() {
-                let theirs = self.machines[slot].node().map(SimNode::cluster);
+                let theirs = self.machines[slot].node().map(Node::cluster);
                 if theirs.is_some_and(|theirs| !theirs.is_none()) && theirs != cluster {
                     self.note(format_args!("n{} is of another cluster", slot + 1));
                     self.rebuild(slot, 1, true)?;
@@ -408,7 +408,7 @@ impl World {
     fn keeps_log(&self) -> bool {
         let leader = self.leader_node();
         leader.is_none_or(|node| {
-            let (engine, tail) = (node.machine().engine(), node.config().log_tail_entries);
+            let (engine, tail) = (node.engine(), node.config().log_tail_entries);
             let flushed = engine.releasable().0.saturating_sub(tail);
             node.log().first_index().0 <= flushed && engine.stats().flushes > 0
         })
@@ -436,7 +436,7 @@ impl World {
 }
 
 /// Everything a node's state machine holds: user rows, then internal rows.
-fn rows_of(node: &SimNode) -> Result<Rows, ReadFault> {
+fn rows_of(node: &Node) -> Result<Rows, ReadFault> {
     let rows = rows_from(node, b"")?.into_iter().map(|e| (e.key.to_vec(), e.value.to_vec()));
     let internal = node.machine().internal_rows()?.into_iter();
     Ok(rows.chain(internal.map(|(key, value)| (key, value.to_vec()))).collect())

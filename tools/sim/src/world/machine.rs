@@ -3,11 +3,11 @@
 use super::LocalClock;
 use super::flags::Flags;
 use super::system::SimSystem;
-use crate::hooks::{LoopId, SimNode};
+use crate::hooks::{LoopId, Node};
 use beachdb_base::{ClusterUid, Nanos, RegionId, ReplicaId};
 use beachdb_env::Lane;
 use beachdb_env::sim::{CrashKind, SimClock, SimDisk};
-use beachdb_server::internal::Daemon;
+use beachdb_server::Daemon;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
@@ -157,11 +157,11 @@ impl Machine {
         self.replicas.last().copied()
     }
 
-    pub fn node(&self) -> Option<&SimNode> {
+    pub fn node(&self) -> Option<&Node> {
         self.node_of(RegionId::FIRST)
     }
 
-    pub fn node_of(&self, region: RegionId) -> Option<&SimNode> {
+    pub fn node_of(&self, region: RegionId) -> Option<&Node> {
         Some(self.process.as_ref()?.loops.get(&region)?.daemon.node())
     }
 

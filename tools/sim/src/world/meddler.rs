@@ -3,7 +3,7 @@
 //!
 //! TCP and the handshakes make such messages rare, but the node must not depend on that.
 
-use crate::hooks::{Marks, SimNode};
+use crate::hooks::{Marks, Node};
 use crate::sockets::{Poller, SharedTcp};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::Random;
@@ -20,13 +20,13 @@ pub struct Meddler {
     random: SimRandom,
     tcp: SharedTcp,
     /// Each event reaches its node in the first turn after its time.
-    held: Vec<(Nanos, Poller, Event<'static>)>,
+    held: Vec<(Nanos, Poller, Event)>,
     /// The last proposal with writes, by receiver and sender. A leader forgets the proposals of its
     /// earlier terms, and random delays are too short to span two elections.
     proposals: BTreeMap<(Poller, NodeId), (Message, ClusterUid)>,
 }
 
-const fn event_of(message: Message, cluster: ClusterUid) -> Event<'static> {
+const fn event_of(message: Message, cluster: ClusterUid) -> Event {
     Event::Peer { message, cluster, after: Nanos::ZERO }
 }
 
@@ -63,8 +63,8 @@ impl Meddler {
         now: Nanos,
         local: Nanos,
         receiver: Poller,
-        node: &SimNode,
-    ) -> Vec<Event<'static>> {
+        node: &Node,
+    ) -> Vec<Event> {
         let due = self.held.extract_if(.., |(at, to, _)| *to == receiver && *at <= now);
         let mut due: Vec<_> = due.map(|(.., event)| event).collect();
 
@@ -90,7 +90,7 @@ impl Meddler {
     }
 
     /// Sends `node` a message from a different cluster. The sender may have the id `alike`.
-    pub fn send_stranger(&mut self, receiver: Poller, node: &SimNode, alike: ReplicaId) {
+    pub fn send_stranger(&mut self, receiver: Poller, node: &Node, alike: ReplicaId) {
         let cluster = ClusterUid::drawn(self.random.next_u64());
         let stranger = ReplicaId { incarnation: 77, ..alike };
         if node.cluster().is_none() {

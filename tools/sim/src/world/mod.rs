@@ -74,7 +74,7 @@ use beachdb_env::sim::SimRandom;
 use beachdb_env::{JobId, Lane, Random};
 use beachdb_node::Origin;
 use beachdb_proto::ErrorCode;
-use beachdb_server::internal::FurtherRegion;
+use beachdb_server::FurtherRegion;
 use clock::LocalClock;
 use operator::Operator;
 use std::cell::RefMut;

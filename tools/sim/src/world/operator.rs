@@ -8,7 +8,7 @@ use super::machine::{Goal, Health};
 use super::meddler::Meddler;
 use super::{Intent, Machine, What, World};
 use crate::faults::Fault;
-use crate::hooks::{SimNode, Verdict};
+use crate::hooks::{Node, Verdict};
 use crate::shape::Begin;
 use beachdb_base::{LogIndex, MemberRole, Membership, Nanos, NodeId, RegionId};
 use beachdb_proto::{AdminRequest, Request, Response};
@@ -107,7 +107,7 @@ impl World {
     }
 
     /// The node that leads in the highest term.
-    pub(super) fn leader_node(&self) -> Option<&SimNode> {
+    pub(super) fn leader_node(&self) -> Option<&Node> {
         self.machines[self.leader()?].node()
     }
 

@@ -10,7 +10,7 @@ use beachdb_base::{Nanos, RegionId};
 use beachdb_env::net::Event;
 use beachdb_env::sim::{CrashKind, SimClock};
 use beachdb_server::ServerError;
-use beachdb_server::internal::{Daemon, End, FurtherRegion, SIGNAL_TOKEN, System};
+use beachdb_server::{Daemon, End, FurtherRegion, SIGNAL_TOKEN, System};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -17,7 +17,7 @@ use crate::hooks::{Verdict, Violation};
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimRandom};
 use beachdb_env::{Env, Random};
-use beachdb_node::testing::internal::Host;
+use beachdb_node::testing::Host;
 use beachdb_node::{NewCluster, RecoverError, Recovery, RecoveryPlan};
 use std::path::Path;
 

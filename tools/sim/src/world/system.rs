@@ -11,13 +11,14 @@ use beachdb_env::net::Network;
 use beachdb_env::os::Usage;
 use beachdb_env::sim::{SimClock, SimDisk, SimHandles, SimJobs, SimRandom};
 use beachdb_env::{Env, Random};
-use beachdb_node::internal::Output;
+use beachdb_node::Action;
+use beachdb_node::Node;
 use beachdb_node::{Event, NodeConfig, OpenError, Origin, Tuning};
 use beachdb_proto::AdminRequest;
-use beachdb_proto::internal::{Command, Operation};
+use beachdb_proto::{Command, Operation};
 use beachdb_raft::Message;
 use beachdb_raft::message::Body;
-use beachdb_server::internal::{FurtherRegion, Node, Service, System};
+use beachdb_server::{FurtherRegion, Service, System};
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
@@ -80,11 +81,11 @@ impl System for SimSystem {
     /// No flag allows the tiny files and buffers with which rare things happen all the time.
     fn open_node(&self, mut config: NodeConfig, env: Env) -> Result<Box<dyn Service>, OpenError> {
         self.shape.shrink(&mut config);
+        config.max_tombstones = MAX_TOMBSTONES;
         let of_start = self.wall_clock.of_command(self.witness.borrow().now, self.behind_ms);
         let clock = NodeClock::new(env.clock, of_start);
-        let mut node = Node::open(config, Env { clock: clock.clone(), ..env })?;
+        let node = Node::open(config, Env { clock: clock.clone(), ..env })?;
         clock.end_start();
-        node.limit_tombstones(MAX_TOMBSTONES);
 
         self.id.set(LoopId { life: self.witness.borrow_mut().next_life(), ..self.id.get() });
         Ok(Box::new(ObservedNode { node, id: self.id.get(), witness: Rc::clone(&self.witness) }))
@@ -129,7 +130,7 @@ struct ObservedNode {
 }
 
 impl ObservedNode {
-    fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
+    fn step(&mut self, now: Nanos, event: Event, effects: &mut Vec<Action>) {
         let kind = match &event {
             Event::Peer { cluster, .. } => StepKind::Peer(*cluster),
             Event::Begin { cluster, .. } => StepKind::Begin(*cluster),
@@ -156,7 +157,7 @@ impl Service for ObservedNode {
         &mut self.node
     }
 
-    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Action>) {
         let (origin, first) = (Origin { conn, request_id: command.id }, effects.len());
         let kind = match command.operation {
             Operation::Admin(AdminRequest::Access(_) | AdminRequest::TrimHistory(_)) => {
@@ -170,7 +171,7 @@ impl Service for ObservedNode {
         self.witness.borrow_mut().stepped(self.id, now, (kind, None), &self.node, (effects, first));
     }
 
-    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
+    fn handle(&mut self, now: Nanos, event: Event, effects: &mut Vec<Action>) {
         let mut witness = self.witness.borrow_mut();
         let (at, to) = (witness.now, (self.id.slot, self.id.region));
         let late = match (&event, &mut witness.meddler) {
@@ -190,11 +191,11 @@ impl Service for ObservedNode {
     }
 
     /// The node keeps its tiny sizes when the number of regions changes.
-    fn tune(&mut self, _now: Nanos, _tuning: Tuning, _change_buffer_bytes: usize) {}
+    fn tune(&mut self, _now: Nanos, _tuning: Tuning) {}
 }
 
 /// What an event lets a follower commit, if it is an append.
-fn appended(event: &Event<'_>) -> Option<Appended> {
+fn appended(event: &Event) -> Option<Appended> {
     let Event::Peer { message: Message { body: Body::Append(append), .. }, .. } = event else {
         return None;
     };

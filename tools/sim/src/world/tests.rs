@@ -2,7 +2,7 @@
 
 use super::operator::Errand;
 use super::*;
-use crate::hooks::SimNode;
+use crate::hooks::Node;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_proto::{Opcode, Request, Response};
 
@@ -16,7 +16,7 @@ pub(super) fn cluster(nodes: usize) -> World {
     let mut world = World::new(&options, Vec::new(), false, None);
     world.shape.lease = false;
     world.found(nodes);
-    let is_ready = |machine: &Machine| machine.node().is_some_and(SimNode::is_ready);
+    let is_ready = |machine: &Machine| machine.node().is_some_and(Node::is_ready);
     assert_eq!(world.wait_for(LIVENESS_TIMEOUTS, |it| it.machines.iter().all(is_ready)), Ok(true));
     world.calm_at = world.now.plus(Nanos::from_millis(100).0);
     world

@@ -6,13 +6,12 @@ use super::meddler::Meddler;
 use crate::api::describe_message;
 use crate::check::rules::Rules;
 use crate::film::Film;
-use crate::hooks::{Appended, LoopId, SimNode, Step, StepKind, Verdict, Violation};
+use crate::hooks::{Appended, LoopId, Node, Step, StepKind, Verdict, Violation};
 use crate::sockets::SharedTcp;
 use crate::trace::Tracer;
 use beachdb_base::Nanos;
-use beachdb_node::internal::Output;
 use beachdb_node::{Action, Event, Origin};
-use beachdb_proto::internal::{Command, Reply};
+use beachdb_proto::{Command, Reply};
 use beachdb_proto::{ErrorCode, Opcode, Response};
 use std::cell::RefCell;
 use std::fmt;
@@ -78,7 +77,7 @@ impl Witness {
         self.last_life
     }
 
-    pub(super) fn note_event(&self, id: LoopId, event: &Event<'_>) {
+    pub(super) fn note_event(&self, id: LoopId, event: &Event) {
         if let Event::Peer { message, .. } = event
             && self.tracer.is_text()
         {
@@ -90,7 +89,7 @@ impl Witness {
     pub(super) fn received(
         &mut self,
         id: LoopId,
-        node: &SimNode,
+        node: &Node,
         origin: Origin,
         command: &Command<'_>,
     ) {
@@ -108,17 +107,19 @@ impl Witness {
         id: LoopId,
         local: Nanos,
         (kind, append): (StepKind, Option<Appended>),
-        node: &SimNode,
-        (outputs, first): (&mut Vec<Output>, usize),
+        node: &Node,
+        (outputs, first): (&mut Vec<Action>, usize),
     ) {
         let mut effects = std::mem::take(&mut self.effects);
         effects.extend(outputs[first..].iter().filter_map(copy));
-        outputs.extract_if(first.., |it| matches!(it, Output::Other(Action::Observed(_)))).count();
+        outputs.extract_if(first.., |it| matches!(it, Action::Observed(_))).count();
 
         self.tracer.effects(self.now, id, &effects);
         self.shoot(id, node, &effects);
         for effect in &effects {
-            let Action::Reply { origin, opcode, response, .. } = effect else { continue };
+            let Action::Reply { origin, opcode, reply: Reply::Done(response), .. } = effect else {
+                continue;
+            };
             let concerns_disk = match response {
                 Response::Error(error) => error.code == ErrorCode::ReadError,
                 _ => *opcode == Opcode::Admin,
@@ -148,7 +149,7 @@ impl Witness {
         self.effects = effects;
     }
 
-    fn shoot(&mut self, id: LoopId, node: &SimNode, effects: &[Action]) {
+    fn shoot(&mut self, id: LoopId, node: &Node, effects: &[Action]) {
         let Some(film) = &mut self.film else { return };
         film.stepped(self.now, id, node, effects);
         for effect in effects {
@@ -161,22 +162,23 @@ impl Witness {
 }
 
 /// A copy of an output that a rule looks at.
-fn copy(output: &Output) -> Option<Action> {
+fn copy(output: &Action) -> Option<Action> {
     Some(match output {
-        Output::Reply { origin, opcode, reply, path } => {
-            let response = match reply {
+        Action::Reply { origin, opcode, reply, path } => {
+            let reply = match reply {
                 Reply::Described(_) => return None,
-                Reply::Done(response) => response.clone(),
-                Reply::Refused(refusal) => Response::Error(refusal.error.clone()),
+                Reply::Done(response) => Reply::Done(response.clone()),
+                // The rules look at what the client sees.
+                Reply::Refused(refusal) => Reply::Done(Response::Error(refusal.error.clone())),
             };
-            Action::Reply { origin: *origin, opcode: *opcode, response, path: *path }
+            Action::Reply { origin: *origin, opcode: *opcode, reply, path: *path }
         }
-        Output::Other(Action::Send(message)) => Action::Send(message.clone()),
-        Output::Other(Action::Observed(observed)) => Action::Observed(observed.clone()),
-        Output::Other(Action::Removed) => Action::Removed,
-        Output::Other(Action::Begin { to, cluster, members }) => {
+        Action::Send(message) => Action::Send(message.clone()),
+        Action::Observed(observed) => Action::Observed(observed.clone()),
+        Action::Removed => Action::Removed,
+        Action::Begin { to, cluster, members } => {
             Action::Begin { to: *to, cluster: *cluster, members: members.clone() }
         }
-        Output::Other(_) => return None,
+        _ => return None,
     })
 }

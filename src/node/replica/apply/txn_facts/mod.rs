@@ -622,8 +622,9 @@ pub(crate) fn outside_reserved<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::StateMachine;
+    use crate::replica::machine::Files;
     use crate::replica::machine::engine::EngineMachine;
+    use crate::replica::machine::{Background, Progress, Writer};
     use beachdb_base::batch::{BatchRef, WriteBatch};
     use beachdb_base::limits::SCAN_SLICE_STEPS;
     use beachdb_base::txn::CompareIs;

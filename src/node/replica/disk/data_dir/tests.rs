@@ -4,9 +4,9 @@ use super::*;
 use crate::node::Node;
 use crate::replica::apply::APPLY_SLICE_BYTES;
 use crate::test_requests::{get_request, put_batch, write_as};
-use crate::testing::driver::SimDriver;
+use crate::testing::Driver;
 use crate::types::Event;
-use crate::{EngineMachine, NodeConfig, Origin};
+use crate::{NodeConfig, Origin};
 use beachdb_base::NodeId;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::{Txn, TxnOp};
@@ -14,11 +14,10 @@ use beachdb_env::Lane;
 use beachdb_env::sim::{self, SimHandles};
 use beachdb_env::{Clock, OpenMode};
 use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode, Request, Response};
-use beachdb_raft_log::RaftLog;
 
 struct World {
     sim: SimHandles,
-    driver: SimDriver<RaftLog, EngineMachine>,
+    driver: Driver,
     requests: u64,
 }
 
@@ -30,7 +29,7 @@ impl World {
             reserve_bytes: 0,
             ..NodeConfig::new("data", "beach", NodeId(1), 7)
         };
-        let driver = SimDriver::new(Node::open(config, env).unwrap(), &sim);
+        let driver = Driver::new(Node::open(config, env).unwrap(), &sim);
         Self { sim, driver, requests: 0 }
     }
 

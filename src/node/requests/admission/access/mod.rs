@@ -43,10 +43,10 @@ use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::query::Query;
 use beachdb_base::txn::{Compare, Txn, TxnOp};
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Command, Operation, Refusal, Subject};
 use beachdb_proto::{
     AuthRequest, ErrorCode, LeaseRequest, Opcode, Response, ScanRange, TraceRequest, text,
 };
+use beachdb_proto::{Command, Operation, Refusal, Subject};
 use std::collections::BTreeMap;
 
 mod account;

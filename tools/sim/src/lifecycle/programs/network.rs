@@ -3,7 +3,7 @@
 use super::executor::{Executor, Timer};
 use crate::sockets::{host_at, ip_of, lookup};
 use beachdb_base::Nanos;
-use beachdb_client::internal::{Addresses, Runtime, Socket, Task};
+use beachdb_client::{Addresses, Runtime, Socket, Task};
 use beachdb_env::Random;
 use beachdb_env::net::Stream;
 use beachdb_env::sim::SimRandom;

@@ -87,7 +87,7 @@ impl World {
         };
         self.machines.iter().all(|machine| {
             let Some(node) = machine.node() else { return false };
-            let status = node.with_state(node.status(machine.clock.local(self.now)));
+            let status = node.status(machine.clock.local(self.now));
             let peers = &serde_json::json!(status)["health"]["peers"];
             peers.as_array().is_some_and(|peers| peers.iter().all(is_linked))
         })

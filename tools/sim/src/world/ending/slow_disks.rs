@@ -11,7 +11,6 @@ use crate::shape::between;
 use crate::world::World;
 use crate::world::strike::plan_of;
 use beachdb_base::{LogIndex, Term};
-use beachdb_node::StateMachine;
 
 /// All disks are slow in one of this many runs.
 const ONE_IN: u64 = 4;

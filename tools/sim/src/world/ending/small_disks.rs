@@ -4,7 +4,7 @@
 //! overwrites one key with more bytes than fit. The live data always fits, so no node may refuse
 //! writes for longer than `REFUSAL_NS`. Nobody restarts a node, or gives it more space.
 
-use crate::hooks::{SimNode, Verdict, Violation};
+use crate::hooks::{Node, Verdict, Violation};
 use crate::shape::Shape;
 use crate::world::World;
 use beachdb_base::Nanos;
@@ -77,7 +77,7 @@ impl World {
     /// Notes since when a node refuses writes, and judges how long that lasts.
     fn look_at_space(&mut self, slot: usize, full_since: &mut BTreeMap<usize, Nanos>) -> Verdict {
         let (now, s) = (self.now, &self.machines[slot]);
-        let Some(node) = s.node().filter(|node| SimNode::is_read_only(node)) else {
+        let Some(node) = s.node().filter(|node| Node::is_read_only(node)) else {
             let was_full = full_since.remove(&slot).is_some();
             self.marks.add(MADE_ROOM, u64::from(was_full));
             return Ok(());
@@ -93,7 +93,7 @@ impl World {
             REFUSAL_NS / 1_000_000_000,
             status.read_only.unwrap_or_default(),
             status.log.live_bytes,
-            node.machine().engine().snapshot_bytes(),
+            node.engine().snapshot_bytes(),
             self.describe()
         );
         Err(Violation::new("writes-on-small-disks", what))

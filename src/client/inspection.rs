@@ -1,17 +1,9 @@
-//! Items for the other crates of BeachDB. They may change in any release.
-
-#[cfg(feature = "tokio")]
-pub use crate::aio::client::client_on;
-#[cfg(feature = "tokio")]
-pub use crate::aio::runtime::{Runtime, Socket, Task};
-pub use crate::core::Addresses;
-pub use crate::core::home::Home;
-pub use crate::survey::{SurveyError, survey};
+//! The calls with which `beachctl` and `beach-loadgen` look at single nodes and regions.
 
 use crate::blocking::block_on;
 use crate::core::call::Attempt;
 use crate::core::connect::Subject;
-use crate::{Client, ClientError, ClientOptions, Effect, Regions};
+use crate::{Client, ClientError, ClientOptions, Effect, Home, Regions};
 use beachdb_proto::{Opcode, Request, Response, TraceRequest};
 
 /// Connects a router that stays in the cluster of the earlier routers with this `home`.

@@ -104,3 +104,14 @@ impl From<Refusal> for Reply {
         Self::Refused(refusal)
     }
 }
+
+/// The message of `NOT_LEADER` begins with these words if the node knows a leader. They distinguish
+/// a leader that advertises no address from an election.
+pub const KNOWN_LEADER: &str = "the leader is node";
+
+/// The address in a `NOT_LEADER` reply, which may be empty, or `None` if the node knows no leader.
+#[must_use]
+pub fn named_leader(reply: &ErrorReply) -> Option<&str> {
+    let knows_leader = !reply.leader.is_empty() || reply.message.starts_with(KNOWN_LEADER);
+    knows_leader.then_some(&reply.leader)
+}

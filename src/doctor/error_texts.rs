@@ -1,4 +1,4 @@
-//! Causes that released formats carry only as English text. They select advice, and never decide
+//! Causes that surveys and STATUS carry only as English text. They select advice, and never decide
 //! whether a finding is reported.
 
 /// Why a node has not replied.

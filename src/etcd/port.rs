@@ -1,17 +1,9 @@
-//! What the server needs beyond the released API.
+//! [`NodePort`]: what the calls of this crate need from a node.
 
-pub use crate::deflection::{Availability, DEFLECTED, Deflections};
-pub use crate::encoded_events::EncodedEvents;
-pub use crate::memory::NodeMemory;
-pub use crate::observer::WatchFigure;
-pub use crate::scratch::{NewScratchFile, ScratchFile, ScratchJob};
-pub use crate::snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wal};
-pub use crate::version::Version;
-
-use crate::{CallObserver, Condition, LoginInputs, NodeView};
+use crate::{CallObserver, Condition, LoginInputs, NodeView, ScratchJob, Version};
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::internal::Command;
+use beachdb_proto::Command;
 use std::rc::Rc;
 
 /// The operator's settings for this API. Its limits apply besides those of BeachDB.

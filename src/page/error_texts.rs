@@ -1,4 +1,4 @@
-//! Causes that the released STATUS carries only as text.
+//! Causes that STATUS carries only as text.
 
 /// Rewords the error of a link to `at` like that of a client, so that the doctor recognizes it.
 pub fn as_client_error(at: &str, error: &str) -> String {

@@ -1,21 +1,18 @@
-//! Lets the simulator run the server on its own [`System`]. No release promises these items.
+//! Lets the simulator run the server on its own [`System`].
 
-use crate::ServerError;
 use crate::daemon::further_region::Attempt;
 use crate::daemon::region_loop::{Process, RegionLoop};
 use crate::offline::etcd_dir;
 use crate::settings::config::{Cli, Command, Config, Given};
 use crate::settings::etcd_flags::{self, Invocation};
+use crate::{End, FurtherRegion, ServerError, System};
 use crate::{Logging, Reloader};
 use beachdb_base::Nanos;
 use beachdb_env::Disk;
+use beachdb_node::Node;
 use std::error::Error;
 use std::ffi::OsString;
 use std::rc::Rc;
-
-pub use crate::daemon::further_region::FurtherRegion;
-pub use crate::daemon::system::{SIGNAL_TOKEN, System};
-pub use crate::event_loop::{End, Node, Service};
 
 /// Reads a command line of `beachd`, native or with etcd's flags. Variables have no effect.
 pub fn read_settings(words: &[String], disk: &dyn Disk) -> Result<(Cli, Given, Config), String> {

@@ -1,10 +1,10 @@
-//! Measures the memtable: `cargo run --release --example memtable_bench [entries]`.
+//! Measures the memtable: `cargo run --release -p beach-loadgen --example memtable_bench [entries]`.
 //! The figures in `src/engine/memtable/mod.rs` come from here.
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
-use beachdb::base::SequenceNumber;
-use beachdb::base::internal_key::ValueKind;
-use beachdb::engine::memtable::{Lookup, MemIter, Memtable};
+use beachdb_base::SequenceNumber;
+use beachdb_base::internal_key::ValueKind;
+use beachdb_engine::memtable::{Lookup, MemIter, Memtable};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::hint::black_box;

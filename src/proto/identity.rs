@@ -41,10 +41,12 @@ impl DescentMark {
 pub struct ClusterIdentity {
     /// [`ClusterUid::NONE`] while the node belongs to no cluster.
     pub uid: ClusterUid,
+    /// One for each of its lowest members.
     pub marks: Vec<DescentMark>,
 }
 
 impl ClusterIdentity {
+    /// The identity of a cluster with these members.
     #[must_use]
     pub fn new(uid: ClusterUid, members: impl IntoIterator<Item = ReplicaId>) -> Self {
         let mut members = Vec::from_iter(members);

@@ -1,0 +1,71 @@
+//! [`FakeNode`]: a node for the tests of single calls.
+
+use crate::{Accounts, CallObserver, Condition, Health, LoginInputs, NodePort, NodeView};
+use beachdb_base::Nanos;
+use beachdb_base::access::{Account, AccountKey, SlowSalt, TokenHash};
+use beachdb_proto::Command;
+use std::rc::Rc;
+
+/// Passes each command to a function, and answers none.
+pub struct FakeNode<F> {
+    pub view: NodeView,
+    pub unix_s: u64,
+    /// The only login token, and its user.
+    pub token: Option<(TokenHash, Account)>,
+    on_command: F,
+}
+
+impl<F: FnMut(Command<'_>)> FakeNode<F> {
+    pub fn new(view: NodeView, on_command: F) -> Self {
+        Self { view, unix_s: 0, token: None, on_command }
+    }
+}
+
+impl<F: FnMut(Command<'_>)> NodePort for FakeNode<F> {
+    fn view(&self) -> NodeView {
+        self.view.clone()
+    }
+
+    fn submit(&mut self, command: Command<'_>) {
+        (self.on_command)(command);
+    }
+
+    fn end_wait(&mut self, _: u64) {}
+}
+
+impl<F> Accounts for FakeNode<F> {
+    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
+        let (hash, account) = self.token.clone()?;
+        (key == AccountKey::Token(hash)).then_some(account)
+    }
+
+    fn note_user(&mut self, _: u64) {}
+
+    fn unix_s(&self) -> u64 {
+        self.unix_s
+    }
+
+    fn login_inputs(&mut self) -> LoginInputs {
+        LoginInputs::default()
+    }
+
+    fn stretch(&mut self, _: u64, _: &[u8], _: SlowSalt, _: Nanos) {}
+}
+
+impl<F> Health for FakeNode<F> {
+    fn condition(&self) -> Condition {
+        Condition::default()
+    }
+
+    fn barrier(&self) -> Option<&'static str> {
+        None
+    }
+
+    fn metrics(&self) -> String {
+        String::new()
+    }
+
+    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
+        None
+    }
+}
