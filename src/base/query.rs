@@ -14,7 +14,9 @@ const USAGE: u8 = 2;
 const WRITTEN: u8 = 3;
 const REPLACEMENT: u8 = 4;
 
+/// A question about the node or its history.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Query {
     /// Asks for a [`TimelineView`](crate::timeline::TimelineView) of this sequence number. Only the
     /// view of 0 has the marks.

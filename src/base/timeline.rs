@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 /// The leader had applied `seq` at this time, in milliseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct TimeMark {
+    /// The last applied sequence number.
     pub seq: u64,
+    /// The time on the leader's clock.
     pub unix_ms: u64,
 }
 

@@ -23,11 +23,15 @@ pub struct KeyCounts {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Space {
+    /// The newest versions.
     pub live_bytes: u64,
+    /// The older versions that the history keeps.
     pub history_bytes: u64,
+    /// The versions that a compaction can drop.
     pub garbage_bytes: u64,
     /// The memtables, and the sstables that are not sampled yet.
     pub unmeasured_bytes: u64,
+    /// The Raft log.
     pub log_bytes: u64,
 }
 
@@ -48,14 +52,18 @@ impl Space {
 /// The bytes of keys and values, before compression.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct Usage {
+    /// The newest versions.
     pub live_bytes: u64,
+    /// The older versions that the history keeps.
     pub history_bytes: u64,
+    /// The versions that a compaction can drop.
     pub garbage_bytes: u64,
     /// The stored versions, including tombstones.
     pub versions: u64,
 }
 
 impl Usage {
+    /// The sum of all kinds.
     #[must_use]
     pub const fn bytes(self) -> u64 {
         self.live_bytes + self.history_bytes + self.garbage_bytes
@@ -71,15 +79,19 @@ impl std::ops::AddAssign for Usage {
     }
 }
 
+/// What one key uses.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct KeyUsage {
+    /// The key.
     pub key: Vec<u8>,
+    /// The bytes of its versions.
     pub usage: Usage,
 }
 
 /// Where a page begins.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UsageCursor {
+    /// The key at which the page begins.
     pub key: Vec<u8>,
     /// The last version of this key that an earlier page has counted.
     pub below: Option<SequenceNumber>,
@@ -102,11 +114,14 @@ impl UsageCursor {
 /// Some keys of a range, in ascending order. The next page may continue the last one.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UsagePage {
+    /// The keys of this page.
     pub keys: Vec<KeyUsage>,
+    /// `None` after the last page.
     pub next: Option<UsageCursor>,
 }
 
 impl UsagePage {
+    /// The value in the reply to a query.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();

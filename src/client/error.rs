@@ -76,17 +76,6 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Explains the error that a server returns whose version does not have `feature`.
-    pub(crate) fn if_unsupported(mut self, feature: &str) -> Self {
-        if let Self::Refused { reply, .. } = &mut self
-            && reply.code == ErrorCode::UnknownOpcode
-        {
-            reply.message =
-                format!("this node runs a version that does not support {feature}: upgrade it");
-        }
-        self
-    }
-
     /// The condition that prevented the write, if any, with the current state of its key.
     #[must_use]
     pub fn failed_condition(&self) -> Option<FailedCondition> {

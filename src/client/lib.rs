@@ -524,7 +524,7 @@ impl Client {
 
     /// The regions that the node knows. A router, [`Regions`], uses them by itself.
     pub fn regions(&mut self) -> Result<RegionsReply, ClientError> {
-        let response = self.call(&Request::Regions).map_err(|e| e.if_unsupported("regions"))?;
+        let response = self.call(&Request::Regions)?;
         let reply = if let Response::Regions(json) = &response {
             RegionsReply::from_json(json)
         } else {

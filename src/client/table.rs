@@ -23,7 +23,7 @@
 //! has the encodings.
 //!
 //! Invariants:
-//! - The server knows nothing of tables. No call here needs more than version 0.1.0 offers.
+//! - The server knows nothing of tables.
 //! - Each write is one batch per region. A write of a row does not check that the table still
 //!   exists.
 

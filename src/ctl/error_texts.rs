@@ -1,18 +1,9 @@
 //! Causes that errors carry only in their text. No other file of this crate matches such text.
 
-use beachdb_base::NodeId;
 use beachdb_base::access::AccessRefusal;
 use beachdb_client::{ClientError, ErrorCode, ErrorReply};
-use beachdb_raft::ProposeError;
 
-/// Whether the leader has refused to add `node` only because a silent member has this number. The
-/// whole message must match, because refusals of a bad address also mention the member.
-pub fn is_already_member(error: &ClientError, node: NodeId) -> bool {
-    let expected = ProposeError::AlreadyMember(node).to_string();
-    matches!(error, ClientError::Refused { reply, .. } if reply.message == expected)
-}
-
-/// Whether a change was refused because its user does not exist. 0.1.0 words this differently.
+/// Whether a change was refused because its user does not exist.
 pub fn is_unknown_user(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::BadRequest) && error.to_string().contains("no user")
 }
@@ -42,8 +33,6 @@ mod tests {
 
     #[test]
     fn messages_are_those_that_the_protocol_fixes() {
-        let member = ProposeError::AlreadyMember(NodeId(7)).to_string();
-        assert_eq!(member, "node 7 is a member already; remove it first");
         assert_eq!(AccessRefusal::NoUser.to_string(), "there is no user with this name");
     }
 }

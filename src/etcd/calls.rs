@@ -412,6 +412,7 @@ impl Calls {
         self.shared.borrow_mut().availability = availability;
     }
 
+    /// Takes the operator's settings.
     pub fn set_settings(&mut self, settings: crate::ApiSettings) {
         self.shared.borrow_mut().settings = settings;
     }

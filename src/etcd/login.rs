@@ -11,7 +11,7 @@ use crate::Accounts;
 use crate::ask::Ask;
 use crate::call::{Call, CallId, Shared, unexpected};
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
-use crate::token::{Credentials, LoginInputs, SealedToken};
+use crate::token::{Credentials, LoginInputs};
 use crate::{Code, Status};
 use beachdb_base::access::AccessEntry;
 use beachdb_base::access::{
@@ -153,14 +153,9 @@ impl Logins {
 
 /// The user of a valid token.
 fn account_of(node: &dyn Accounts, token: &str, unix_s: u64) -> Option<Account> {
-    match SealedToken::parse(token) {
-        Some(sealed) => node
-            .account(AccountKey::Name(sealed.user()))
-            .filter(|account| sealed.verify(&account.replaced.unwrap_or(account.verifier), unix_s)),
-        None => node.account(AccountKey::Token(TokenHash::of(token))).filter(|account| {
-            account.used_s.is_some_and(|used_s| unix_s.saturating_sub(used_s) < TOKEN_IDLE_S)
-        }),
-    }
+    node.account(AccountKey::Token(TokenHash::of(token))).filter(|account| {
+        account.used_s.is_some_and(|used_s| unix_s.saturating_sub(used_s) < TOKEN_IDLE_S)
+    })
 }
 
 fn token_use(account: Account, hash: TokenHash, used_s: u64) -> TokenUse {
@@ -291,14 +286,6 @@ pub(crate) async fn authenticate(
     server.ask(Ask::Auth(credentials.clone())).await.map_err(retryable)?;
     let account = account.ok_or(Status::AUTH_FAILED)?;
     let unix_s = call.shared().logins.unix_s;
-    if !inputs.has_login_tokens {
-        // Seal the password only if it matches the verifier from which the mask is derived.
-        if !account.verifier.fits(&credentials.password) {
-            return Err(Status::AUTH_FAILED);
-        }
-        let token = SealedToken::new(credentials, &account.verifier, unix_s).text();
-        return Ok(respond(call, token).await);
-    }
 
     // 3. Replicate the token, and replace a fast verifier in the same entry.
     let rehashed = match account.verifier.slow_salt() {

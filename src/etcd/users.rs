@@ -75,12 +75,8 @@ async fn verifier(call: &Call, user: &str, password: &str) -> Result<Verifier, S
     // The hash is expensive, so the node's own check of the rights would come too late.
     call.require_admin()?;
     let (_, inputs) = login::inputs(call, user).await?;
-    if inputs.has_login_tokens {
-        let password = password.as_bytes();
-        return login::slow_verifier(call, password, inputs.slow_salt(password)).await;
-    }
-    let mut salt = inputs.salt_bits.into_iter();
-    Ok(Verifier::of_password(password.as_bytes(), || salt.next().expect("a salt has 16 bytes")))
+    let password = password.as_bytes();
+    login::slow_verifier(call, password, inputs.slow_salt(password)).await
 }
 
 /// Refuses to delete or demote `root` while logins are required.

@@ -1,12 +1,10 @@
 //! Clusters that form: nodes over simulated disks, with links that each test makes itself.
 
 use crate::directory::recover::{NewCluster, Recovery};
-use crate::test_requests::write_request;
 use crate::testing::{Links, SimCluster};
-use crate::{Bootstrap, Event, LinkStatus, NodeConfig, Origin, PeerFacts};
+use crate::{Bootstrap, Event, LinkStatus, NodeConfig, PeerFacts};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::sim::CrashKind;
-use beachdb_proto::{ErrorCode, Request, Response};
 use beachdb_raft::message::{Append, Body};
 use beachdb_raft::{LogStore, LogView, Message, Role};
 use beachdb_raft_log::RaftLog;
@@ -286,68 +284,6 @@ fn a_node_takes_no_beginning_that_is_not_its_own() {
     let begin = Event::Begin { from, cluster, members: alone };
     world.driver(3).event(begin);
     assert_eq!(world.members(3), begun, "it has begun already");
-}
-
-/// Guarantee: N8
-#[test]
-fn no_session_begins_while_a_member_does_not_know_them() {
-    let mut world = World::three_after(3_000);
-    let leader = world.leaders()[0];
-    let origin = |request_id| Origin { conn: 1, request_id };
-    let old = if leader == 2 { 3 } else { 2 };
-    let mut facts = world.facts(old, leader);
-    facts.features = 0;
-    let register = |world: &mut World, id| {
-        let driver = world.driver(leader);
-        driver.request(origin(id), Request::Register, 10_000);
-        world.settle();
-        world.driver(leader).take_reply(origin(id))
-    };
-    let up = |world: &mut World, facts: PeerFacts| {
-        world.driver(leader).event(Event::PeerUp(facts));
-    };
-    up(&mut world, facts.clone());
-    match register(&mut world, 1) {
-        Some(Response::Error(error)) => assert_eq!(error.code, ErrorCode::BadRequest, "{error}"),
-        other => panic!("{other:?}"),
-    }
-    facts.features = crate::FEATURES;
-    up(&mut world, facts);
-    assert!(matches!(register(&mut world, 2), Some(Response::Registered(_))));
-}
-
-#[test]
-fn no_batch_with_conditions_is_proposed_before_every_member_knows_them_and_then_for_ever() {
-    let mut world = World::three_after(3_000);
-    let leader = world.leaders()[0];
-    let old = if leader == 2 { 3 } else { 2 };
-    let mut facts = world.facts(old, leader);
-    let mut batch = beachdb_base::batch::WriteBatch::new();
-    batch.require(b"k", beachdb_base::conditions::Expect::Absent).unwrap();
-    let check = |world: &mut World, id| {
-        let origin = Origin { conn: 1, request_id: id };
-        let driver = world.driver(leader);
-        driver.request(origin, write_request(&batch), 10_000);
-        world.settle();
-        world.driver(leader).take_reply(origin)
-    };
-    let mut up = |world: &mut World, features| {
-        facts.features = features;
-        world.driver(leader).event(Event::PeerUp(facts.clone()));
-    };
-    up(&mut world, crate::FEATURE_SESSIONS);
-    match check(&mut world, 1) {
-        Some(Response::Error(error)) => {
-            assert_eq!(error.code, ErrorCode::BadRequest, "{error}");
-            assert!(error.message.contains("does not support conditions: upgrade it"), "{error}");
-        }
-        other => panic!("{other:?}"),
-    }
-    up(&mut world, crate::FEATURES);
-    assert!(matches!(check(&mut world, 2), Some(Response::Written { .. })));
-    // The rows say so from now on, whoever is reached.
-    up(&mut world, crate::FEATURE_SESSIONS);
-    assert!(matches!(check(&mut world, 3), Some(Response::Written { .. })));
 }
 
 #[test]

@@ -7,7 +7,6 @@ use beachdb_base::{
     Term,
 };
 use beachdb_env::Completion;
-use beachdb_proto::FEATURE_PULSES;
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_proto::{ErrorCode, Opcode, Pulse, Reply, Survey};
 use beachdb_raft::{Message, Trace};
@@ -115,8 +114,6 @@ pub const FEATURE_SESSIONS: u64 = 1;
 pub const FEATURE_CONDITIONS: u64 = 2;
 /// The feature of nodes that apply range deletes.
 pub const FEATURE_RANGE_DELETES: u64 = 4;
-/// The feature of nodes that know the pressure in the reply to APPEND.
-pub const FEATURE_PRESSURE: u64 = 8;
 /// The feature of nodes that apply changes of users, and ask who a client is.
 pub const FEATURE_USERS: u64 = 16;
 /// The feature of nodes that leave out sequence numbers where `beachd recover` or `restore` made a
@@ -128,12 +125,9 @@ pub const FEATURE_TXNS: u64 = 64;
 pub const FEATURE_HISTORY: u64 = 128;
 /// The feature of nodes that apply entries about leases, and transactions that use leases.
 pub const FEATURE_LEASES: u64 = 256;
-/// The feature of nodes that accept the writes of other nodes while they lead.
-pub const FEATURE_PROPOSE: u64 = 512;
 /// The feature of nodes that apply KEYS entries, and run several regions.
 pub const FEATURE_REGIONS: u64 = 1_024;
-/// The feature of nodes that apply changes of roles and alarms, and accept changes of users from
-/// other nodes while they lead.
+/// The feature of nodes that apply changes of roles and alarms.
 pub const FEATURE_ROLES: u64 = 2_048;
 /// The feature of nodes that give users equal shares of the sessions.
 pub const FEATURE_SESSION_SHARES: u64 = 4_096;
@@ -155,8 +149,6 @@ pub const FEATURE_ROSTER: u64 = 1 << 20;
 /// The feature of nodes that take revisions and session ids from the first entry of a restored or
 /// recovered cluster.
 pub const FEATURE_NEW_HISTORY: u64 = 1 << 21;
-/// The feature of nodes that accept a proposal before they have answered the one before it.
-pub(crate) const FEATURE_PIPELINE: u64 = 1 << 23;
 /// The feature of nodes that record times and batches, and read sstables of format version 4.
 pub(crate) const FEATURE_TIMELINE: u64 = 1 << 24;
 /// Names of users and roles with spaces, or with characters outside ASCII.
@@ -199,9 +191,11 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_UNICODE_NAMES
     | FEATURE_MANY_LOGINS
     | RULE_FEATURES;
+/// Bits 0 to 32, which 0.5.0 announces. A node talks only to peers that have all of them. 0.5.0 still
+/// checks each bit, so none may be dropped or reused.
+pub const BASELINE_FEATURES: u64 = (1 << 33) - 1;
 /// All features of this software, as announced in the HELLO between nodes.
-pub const FEATURES: u64 =
-    LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE | FEATURE_PULSES | FEATURE_PIPELINE;
+pub const FEATURES: u64 = BASELINE_FEATURES | LOG_FEATURES;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");
 
 /// The facts that a peer reported about itself when a connection to it came up.

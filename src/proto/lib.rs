@@ -110,11 +110,8 @@ pub use inline::hint::ScanHint;
 pub use lease::{LeaseIds, LeaseInfo, LeaseReply, LeaseRequest};
 pub use monitor::MonitorRequest;
 pub use multi_get::{KeyList, MultiGetReply, MultiGetRequest};
-pub use peer::notice::{FEATURE_NOTICES, Notice};
-pub use peer::pulse::{
-    Digest, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_PULSES, FEATURE_ROOM, FEATURE_STRAIN,
-    FEATURE_TIMEOUTS, Mark, Pulse, Room, Strain,
-};
+pub use peer::notice::Notice;
+pub use peer::pulse::{Digest, Mark, Pulse, Room, Strain};
 pub use peer::survey::{Asker, Founding, Survey, SurveyReply};
 pub use regions::{RegionRequest, RegionsReply};
 pub use reply::{Cause, KNOWN_LEADER, Refusal, Reply, found_bytes, named_leader};

@@ -36,7 +36,7 @@ mod tests;
 
 pub use decode::decode;
 pub use encode::encode;
-pub use report::{FEATURE_REPORTS, REPORT_OPCODE, ReportFrame};
+pub use report::{REPORT_OPCODE, ReportFrame};
 
 use super::body::BodyError;
 use super::error::{Effect, ErrorCode, ErrorReply};

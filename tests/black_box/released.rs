@@ -8,6 +8,7 @@ mod frames;
 mod imported;
 mod layout;
 mod notes;
+mod numbers;
 mod ranges;
 mod restored;
 mod states;

@@ -24,7 +24,7 @@ pub fn hello(node: u64, peer_address: &str) -> PeerHello {
         min_version: PEER_PROTOCOL_VERSION,
         max_version: PEER_PROTOCOL_VERSION,
         lane: Lane::Raft,
-        features: 0,
+        features: beachdb_node::FEATURES,
         replica: ReplicaId { node: NodeId(node), incarnation: 0x5000 + node },
         wanted: NodeId(0),
         blank: true,

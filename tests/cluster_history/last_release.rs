@@ -20,7 +20,7 @@ fn rolling_upgrade_keeps_both_apis_linearizable() {
     let _alone = ALONE.lock();
     upgrade_under_load(LAST, Habits::default(), |cluster, load, old| {
         run_etcd("etcd's API in an upgrade", cluster, |cluster, users| {
-            roll(cluster, old, |_, _| {
+            roll(cluster, old, || {
                 load.goes_on();
                 users.wait_for_writes();
             });

@@ -65,14 +65,11 @@ pub struct Habits {
     pub timeout: Duration,
     /// Longest pause between two requests, in milliseconds.
     pub pause_ms: u64,
-    /// Only what `beachd` could do from the first version on: no conditions, range deletes, or
-    /// transactions.
-    pub old: bool,
 }
 
 impl Default for Habits {
     fn default() -> Self {
-        Self { receipt_bytes: 0, timeout: TIMEOUT, pause_ms: 7, old: false }
+        Self { receipt_bytes: 0, timeout: TIMEOUT, pause_ms: 7 }
     }
 }
 
@@ -265,7 +262,7 @@ impl Load {
         };
         while !self.stop.load(Ordering::Relaxed) {
             let key = key(random.below(KEYS));
-            match random.below(if self.habits.old { 32 } else { 40 }) {
+            match random.below(40) {
                 0..16 => drop(self.read(&mut reader, &key)),
                 16..29 => self.write(&mut writer, &key, true),
                 29..32 => self.write(&mut writer, &key, false),

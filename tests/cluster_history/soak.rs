@@ -40,7 +40,7 @@ const SECONDS: u64 = 60;
 /// What each write leaves behind fills memtables of 1 MiB soon, so that they are flushed and tables
 /// compacted; and some clients give up before a fault is over.
 const HABITS: Habits =
-    Habits { receipt_bytes: 8_000, timeout: Duration::from_millis(1_500), pause_ms: 2, old: false };
+    Habits { receipt_bytes: 8_000, timeout: Duration::from_millis(1_500), pause_ms: 2 };
 /// For how long a network has been broken when something else happens.
 const BEFORE: Duration = Duration::from_millis(100);
 /// Slower than those of other tests: a busy machine delays votes, and no leader is elected if they

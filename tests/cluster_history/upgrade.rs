@@ -24,18 +24,8 @@ use testkit::{Ability, beachctl, or_skip};
 
 /// Version 0.1.0.
 const FIRST: &str = "6bc37d919fdc2195577f9407781b53921ebbfe41";
-/// The first release with transactions, leases, regions, and etcd's API.
-const SECOND: &str = "70f3bfb7b7ec167ea91647622a915e0d2be1fd28";
-/// Version 0.2.0.
-const THIRD: &str = "3e393a033fe88c973292d58e0d1ffcfcd2effc90";
-/// Version 0.3.0.
-const FOURTH: &str = "26fc368bdb1e7403d640232a5290592c6e88667c";
-/// Version 0.4.0.
-const FIFTH: &str = "75d14072d97bee81714568159f21ef458639cee1";
-/// Version 0.5.0.
-const SIXTH: &str = "8cbce7e31a7c6ae245c87f55bdc971090325e198";
-/// The release with which CI compares this build.
-pub const LAST: &str = SIXTH;
+/// The release with which CI compares this build: version 0.5.0.
+pub const LAST: &str = "8cbce7e31a7c6ae245c87f55bdc971090325e198";
 
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is in `tests`")
@@ -90,8 +80,8 @@ pub fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     cargo.arg("--config").arg(format!("build.build-dir={:?}", repository().join("target")));
     cargo.args(["--config", "profile.dev.opt-level=0", "--config", "profile.dev.debug=false"]);
     cargo.args(["--config", "profile.dev.package.crc32c.opt-level=1"]);
-    if [THIRD, FOURTH, FIFTH, SIXTH].contains(&commit) {
-        // Their manifests optimize these crates, which triples the time to compile them.
+    if commit == LAST {
+        // Its manifest optimizes these crates, which triples the time to compile them.
         for name in ["base", "engine", "env", "node", "proto", "raft", "raft-log", "sstable", "wal"]
         {
             cargo.arg("--config").arg(format!("profile.dev.package.beachdb-{name}.opt-level=0"));
@@ -112,52 +102,33 @@ fn restart(cluster: &mut Cluster, node: u64, program: Option<PathBuf>) {
     cluster.wait_ready(&[node]);
 }
 
+/// Older releases upgrade by a restart of all members. One of them returns with its old program.
 #[test]
 #[ignore = "it builds beachd of an earlier commit"]
-fn upgrade_from_6bc37d9() {
-    // New features must not be used, because they prevent a downgrade.
-    let habits = Habits { old: true, ..Habits::default() };
-    upgrade_under_load(FIRST, habits, |cluster, load, old| {
-        roll(cluster, old, |cluster, only_old| {
-            if let Some(node) = only_old {
-                assert_split_is_refused(&cluster.endpoints(), node);
-            }
-            load.goes_on();
-        });
-    });
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit"]
-fn upgrade_from_older_releases() {
-    for commit in [SECOND, THIRD, FOURTH, FIFTH] {
-        upgrade_under_load(commit, Habits::default(), |cluster, load, old| {
-            roll(cluster, old, |_, _| load.goes_on());
-        });
-    }
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit"]
-fn session_offset_is_applied_by_75d14072() {
-    let Some(old) = or_skip(build(FIFTH)) else { return };
+fn member_of_0_1_0_is_refused_until_it_is_upgraded() {
+    let Some(old) = or_skip(build(FIRST)) else { return };
     let mut cluster = Cluster::prepared(3);
-    cluster.be_patient();
-    cluster.nodes[2].program = Some(old.clone());
+    // The least that 0.1.0 accepts.
+    cluster.args.extend(["--segment-size", "32MiB"].map(str::to_owned));
+    cluster.nodes.iter_mut().for_each(|node| node.program = Some(old.clone()));
     cluster.form();
-    crate::faults::move_leader(&cluster, 1);
-    let mut writer = client(&cluster.endpoints());
-    let mut session = writer.session().unwrap();
-    let id = session.state().client_id();
-    assert!(id >= 1 << 46, "session {id} has no offset");
+    let before = client(&cluster.endpoints()).put(b"before", b"old").unwrap().last_seq;
 
-    // The session continues under the old member, and after a downgrade of the first leader.
-    crate::faults::move_leader(&cluster, 3);
-    session.put(b"k", b"mixed").unwrap();
-    restart(&mut cluster, 1, Some(old));
-    crate::faults::move_leader(&cluster, 1);
-    session.put(b"k", b"downgraded").unwrap();
-    assert_eq!(session.state().client_id(), id);
+    (1..=3).for_each(|node| cluster.terminate(node));
+    cluster.nodes[..2].iter_mut().for_each(|node| node.program = None);
+    (1..=3).for_each(|node| cluster.spawn(node));
+    cluster.wait_ready(&[1, 2]);
+    testkit::wait_until("the advice on both sides", || {
+        [1, 3].iter().all(|node| cluster.node(*node).log().contains("a version before 0.5.0"))
+    });
+    let mut writer = client(&cluster.endpoints()[..2]);
+    assert_eq!(writer.get(b"before").unwrap().unwrap().seq, before);
+    writer.txn().put(b"after", b"new").commit().unwrap();
+
+    restart(&mut cluster, 3, None);
+    cluster.settle();
+    assert_eq!(cluster.dump(3), cluster.dump(1));
+    assert_eq!(cluster.dump(3).len(), 2);
 }
 
 /// The order of the manual's procedure.
@@ -167,25 +138,25 @@ fn followers_first(cluster: &Cluster) -> Vec<u64> {
 }
 
 /// Upgrades three nodes one by one. Before the last one, it downgrades another and upgrades it
-/// again. `check` runs between the steps, and gets the last old node while a new one leads.
-pub fn roll(cluster: &mut Cluster, old: &Path, check: impl Fn(&Cluster, Option<u64>)) {
+/// again. `check` runs between the steps.
+pub fn roll(cluster: &mut Cluster, old: &Path, check: impl Fn()) {
     let [first, second, last] = followers_first(cluster)[..] else { panic!("three nodes") };
     for node in [first, second] {
         restart(cluster, node, None);
-        check(cluster, None);
+        check();
     }
     crate::faults::move_leader(cluster, second);
-    check(cluster, Some(last));
+    check();
 
     // One goes back, and leads for a while.
     restart(cluster, first, Some(old.to_owned()));
-    check(cluster, None);
+    check();
     crate::faults::move_leader(cluster, first);
-    check(cluster, None);
+    check();
 
     for node in [last, first] {
         restart(cluster, node, None);
-        check(cluster, None);
+        check();
     }
 }
 
@@ -193,8 +164,6 @@ pub fn roll(cluster: &mut Cluster, old: &Path, check: impl Fn(&Cluster, Option<u
 pub fn upgrade_under_load(commit: &str, habits: Habits, upgrade: fn(&mut Cluster, &Load, &Path)) {
     let Some(old) = or_skip(build(commit)) else { return };
     let mut cluster = Cluster::prepared(3);
-    // The least that 0.1.0 accepts.
-    cluster.args.extend(["--segment-size", "32MiB"].map(str::to_owned));
     for node in &mut cluster.nodes {
         node.program = Some(old.clone());
     }
@@ -208,15 +177,6 @@ pub fn upgrade_under_load(commit: &str, habits: Habits, upgrade: fn(&mut Cluster
     // Only new programs are left, which have read what the old ones wrote.
     assert_eq!(notes.unhidden, Vec::<String>::new());
     assert_old_client_works(&old.with_file_name("beachctl"), &cluster);
-}
-
-/// The refusal names the member that runs the released version.
-fn assert_split_is_refused(endpoints: &[String], old: u64) {
-    let others = (1..).zip(endpoints).filter(|(node, _)| *node != old);
-    let mut client = client(&others.map(|(_, endpoint)| endpoint.clone()).collect::<Vec<_>>());
-    let split = RegionRequest::Split { key: b"m", child: RegionId(2), leader: NodeId::ZERO };
-    let refusal = client.change_regions(split).unwrap_err().to_string();
-    assert!(refusal.contains(&format!("node {old}")) && refusal.contains("regions"), "{refusal}");
 }
 
 /// The released servers serve tables.
@@ -236,7 +196,7 @@ fn assert_tables_work(endpoints: &[String]) {
     assert_eq!(Table::list(&mut client).count(), 0);
 }
 
-/// STATUS, STATS, and MEMBERS of the released servers lack the fields that were added later.
+/// The reports of a released server may lack fields that were added later.
 fn assert_new_client_reads_old_reports(endpoints: &[String]) {
     let endpoints = endpoints.join(",");
     let run = |args: &[&str]| {

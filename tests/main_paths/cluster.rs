@@ -461,7 +461,7 @@ fn hello() -> PeerHello {
         min_version: PEER_PROTOCOL_VERSION,
         max_version: PEER_PROTOCOL_VERSION,
         lane: Lane::Raft,
-        features: 0,
+        features: beachdb_node::FEATURES,
         replica: ReplicaId { node: NodeId(9), incarnation: 0x99 },
         wanted: NodeId(1),
         blank: true,

@@ -19,7 +19,8 @@ pub const TOKEN_USE_STEP_S: u64 = 600;
 /// A login token expires this long after its recorded use, so it outlasts its last use by an hour.
 pub const TOKEN_IDLE_S: u64 = 3_600 + TOKEN_USE_STEP_S;
 
-/// The lifetime of a token that is sealed with the user's fast verifier, and is not stored.
+/// How long the rows keep a replaced fast verifier. 0.5.0 needs it for its *sealed* tokens, which are
+/// not stored.
 pub const SEALED_TOKEN_S: u64 = 3_600;
 
 /// The [certificate name](super::User::certificate) of a user who is identified only by a
@@ -73,8 +74,6 @@ pub struct Account {
     pub is_admin: bool,
     /// The verifier of the password; [`Verifier::NOBODY`] if there is none.
     pub verifier: Verifier,
-    /// The fast verifier that `verifier` has replaced, while sealed tokens may still need it.
-    pub replaced: Option<Verifier>,
     /// The recorded use of the token that identified the user, in seconds since 1970.
     pub used_s: Option<u64>,
 }

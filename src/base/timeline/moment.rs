@@ -19,6 +19,7 @@ const AGE_NOTATION: &str =
 /// A point in the history, as a person names it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
+    /// A sequence number.
     Revision(SequenceNumber),
     /// In milliseconds since 1970.
     Time(u64),
@@ -102,7 +103,9 @@ pub struct TimelineView {
 /// The revision for a [`Moment`], and what the person should know about this choice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Choice {
+    /// The chosen revision.
     pub seq: SequenceNumber,
+    /// Why it may differ from what the person meant.
     pub note: Option<String>,
 }
 

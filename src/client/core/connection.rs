@@ -8,7 +8,7 @@ use super::call::Attempt;
 use super::deadline::Limits;
 use crate::ClientOptions;
 use beachdb_base::access::Secret;
-use beachdb_base::{ClusterUid, Nanos, NodeId, RegionId, ReplicaId};
+use beachdb_base::{Nanos, RegionId};
 use beachdb_proto::ClusterIdentity;
 use beachdb_proto::documents::Members;
 use beachdb_proto::{
@@ -119,25 +119,12 @@ impl<W: Wire> Connection<W> {
             cluster: &options.cluster,
             redirect,
         };
-        let mut hello = match greet(&mut wire, request, deadline).await {
-            // A server that does not know the flag always redirects.
-            Err(Broken::Closed(reply, _)) if redirect && reply.code == ErrorCode::BadRequest => {
-                greet(&mut wire, HelloRequest { redirect: false, ..request }, deadline).await?
-            }
-            greeted => greeted?,
-        };
+        let mut hello = greet(&mut wire, request, deadline).await?;
 
         let region = hello.region().unwrap_or(RegionId::FIRST);
         let identity = ClusterIdentity::take_from(&mut hello);
-        let needs_members = identity.is_none() && predates_identity(&hello);
         let greeting = Arc::new(Greeting { hello, identity, region });
-        let mut connection = Self { wire, takes_writes: !redirect, greeting, is_logged_in: false };
-        if needs_members {
-            connection.log_in(options, deadline).await?;
-            let identity = connection.members(deadline).await?.as_ref().and_then(identity_in);
-            Arc::make_mut(&mut connection.greeting).identity = identity;
-        }
-        Ok(connection)
+        Ok(Self { wire, takes_writes: !redirect, greeting, is_logged_in: false })
     }
 
     pub fn hello(&self) -> &HelloReply {
@@ -211,36 +198,17 @@ async fn greet(
     }
 }
 
-/// Whether the server is older than 0.5, and so reveals its identity only in MEMBERS.
-fn predates_identity(hello: &HelloReply) -> bool {
-    let minor = hello.server.strip_prefix("beachd 0.").and_then(|rest| rest.split('.').next());
-    matches!(minor, Some("1" | "2" | "3" | "4"))
-}
-
-fn identity_in(document: &Members) -> Option<ClusterIdentity> {
-    let number = |hex: &str| u64::from_str_radix(hex, 16).ok();
-    let uid = match &document.cluster_uid {
-        Some(uid) => ClusterUid(number(uid)?),
-        None if document.members.is_empty() => ClusterUid::NONE,
-        None => return None,
-    };
-    let members = document.members.iter().filter_map(|member| {
-        Some(ReplicaId { node: NodeId(member.node), incarnation: number(&member.incarnation)? })
-    });
-    Some(ClusterIdentity::new(uid, members))
-}
-
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the server is a thread")]
 mod tests {
     use super::*;
-    use beachdb_proto::Effect;
+
     use beachdb_proto::frame::{self, CrcPolicy, Decoded};
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
     /// The flag of each HELLO that a client sends until its connection is open.
-    fn greetings(follow_leader: bool, knows_flag: bool) -> Vec<bool> {
+    fn greetings(follow_leader: bool) -> Vec<bool> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
         let server = std::thread::spawn(move || {
@@ -260,14 +228,8 @@ mod tests {
                     panic!("not HELLO")
                 };
                 flags.push(hello.redirect);
-                let response = match hello.redirect && !knows_flag {
-                    true => Response::Error(ErrorReply::new(
-                        ErrorCode::BadRequest,
-                        Effect::None,
-                        "reserved",
-                    )),
-                    false => Response::Hello(HelloReply::with_limits(NodeId(1), "test", 0)),
-                };
+                let response =
+                    Response::Hello(HelloReply::with_limits(beachdb_base::NodeId(1), "test", 0));
                 let mut out = Vec::new();
                 response.encode(&mut out, header.opcode, header.request_id);
                 stream.write_all(&out).unwrap();
@@ -280,9 +242,8 @@ mod tests {
     }
 
     #[test]
-    fn hello_asks_for_redirects_unless_the_server_does_not_know_the_flag() {
-        assert_eq!(greetings(true, true), [true]);
-        assert_eq!(greetings(true, false), [true, false]);
-        assert_eq!(greetings(false, true), [false]);
+    fn hello_asks_for_redirects_if_the_client_follows_the_leader() {
+        assert_eq!(greetings(true), [true]);
+        assert_eq!(greetings(false), [false]);
     }
 }

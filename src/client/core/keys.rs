@@ -147,11 +147,7 @@ impl<D: Driver> Caller<D> {
         opcode: Opcode,
         response: Result<Response, ClientError>,
     ) -> Result<T, ClientError> {
-        match response {
-            Ok(response) => T::of(response).map_err(|other| self.unexpected(opcode, &other)),
-            Err(error) if opcode == Opcode::Txn => Err(error.if_unsupported("transactions")),
-            Err(error) => Err(error),
-        }
+        T::of(response?).map_err(|other| self.unexpected(opcode, &other))
     }
 }
 

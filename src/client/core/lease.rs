@@ -39,7 +39,7 @@ impl<D: Driver> Caller<D> {
         let has_ended = |error: &ClientError| {
             is_not_found(error).then(|| Response::Leases(LeaseReply::default()))
         };
-        match self.call_repeatedly(&Request::Lease(request), has_ended).await.map_err(explain)? {
+        match self.call_repeatedly(&Request::Lease(request), has_ended).await? {
             Response::Written { .. } | Response::Leases(_) => Ok(()),
             other => Err(self.unexpected(request.opcode(), &other)),
         }
@@ -64,7 +64,7 @@ impl<D: Driver> Caller<D> {
             LeaseRequest::List { .. } => true,
             _ => reply.leases.len() == 1,
         };
-        match response.map_err(explain)? {
+        match response? {
             Response::Leases(reply) if is_complete(&reply) => Ok(reply),
             other => Err(self.unexpected(request.opcode(), &other)),
         }
@@ -245,8 +245,4 @@ impl<D: Driver> fmt::Debug for KeptLease<D> {
 
 pub(crate) fn is_not_found(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::LeaseNotFound)
-}
-
-fn explain(error: ClientError) -> ClientError {
-    error.if_unsupported("leases")
 }

@@ -168,7 +168,7 @@ impl<D: Driver> Caller<D> {
     /// The changes up to now that fit in one reply.
     pub async fn changes(&mut self, options: &WatchOptions) -> Result<ChangesReply, ClientError> {
         options.check()?;
-        let response = self.call(&options.request(0)).await.map_err(explain)?;
+        let response = self.call(&options.request(0)).await?;
         self.as_changes(response)
     }
 
@@ -194,7 +194,7 @@ impl<D: Driver> Caller<D> {
             Err(error) => error,
         };
         if !error.safe_to_retry() && error.code() != Some(ErrorCode::ReadError) {
-            return Err(explain(error));
+            return Err(error);
         }
 
         let mut wait = error.retry_after();
@@ -208,8 +208,4 @@ impl<D: Driver> Caller<D> {
         }
         self.changes(options).await
     }
-}
-
-fn explain(error: ClientError) -> ClientError {
-    error.if_unsupported("watches")
 }

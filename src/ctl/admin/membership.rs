@@ -18,7 +18,6 @@ use crate::cli::args::Replace;
 use crate::cli::options::Wait;
 use crate::cluster::queries;
 use crate::cluster::session::Session;
-use crate::error_texts;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::query::Query;
@@ -305,25 +304,8 @@ pub(super) fn make_voter(
 fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Result<(), Failure> {
     let client = session.client()?;
     let query = Query::Replacement { node, peer_address: peer_address.to_owned() };
-    match queries::send(client, &query, |_| Some(())) {
-        Ok(()) => Ok(()),
-        Err(error) if error.code() == Some(ErrorCode::ReservedKey) => {
-            check_by_adding(client, node, peer_address)
-        }
-        Err(error) => Err(Failure::Noted(error, "no member was removed")),
-    }
-}
-
-/// The same check for a leader of 0.3.0 or earlier, which has no query for it. That leader objects
-/// to the member's number only after all other checks have passed. The oldest ones object at once.
-fn check_by_adding(client: &mut Client, node: NodeId, peer_address: &str) -> Result<(), Failure> {
-    match client.admin(&AdminRequest::Add { node, peer_address }) {
-        Err(error) if error_texts::is_already_member(&error, node) => Ok(()),
-        Err(error) => Err(Failure::Noted(error, "no member was removed")),
-        Ok(_) => Err(Failure::Failed(format!(
-            "another client removed node {node} at the same time. It has been added as a learner: try again"
-        ))),
-    }
+    queries::send(client, &query, |_| Some(()))
+        .map_err(|e| Failure::Noted(e, "no member was removed"))
 }
 
 /// Before a member is removed: that a new life of it is there to be added. One that is only down

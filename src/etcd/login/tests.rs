@@ -62,7 +62,6 @@ impl Node {
             name: "app".into(),
             is_admin: false,
             verifier: Verifier::NOBODY,
-            replaced: None,
             used_s,
         };
         port.token = used_s.map(|_| (TokenHash::of("b.token"), account));

@@ -12,16 +12,15 @@ use crate::requests::context::Context;
 use crate::requests::feature::{Feature, features};
 use crate::requests::writes::commands::{change_users, invalid_change, trim_history};
 use backup::Backups;
+use beachdb_base::Nanos;
 use beachdb_base::access::{AccessEntry, AccessError, Secret};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::query::Query;
 use beachdb_base::region::{KeysChange, Region};
-use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_env::Completion;
 use beachdb_proto::Refusal;
 use beachdb_proto::{AdminRequest, RegionRequest};
 use beachdb_raft::Change;
-use beachdb_raft::message::Proposal;
 use claims::Claims;
 use comparison::Comparison;
 use formation::Formation;
@@ -172,7 +171,7 @@ impl Cluster {
     pub fn peer_up(&mut self, cx: &mut Context, requests: &mut Requests, facts: PeerFacts) {
         self.rivals.observe(&facts.peer_address, facts.cluster);
 
-        // An older version sends no claims, but its reply names this node's earlier incarnation.
+        // The peer's own call may not arrive, but its reply names this node's earlier incarnation.
         let me = cx.replica.id();
         if cx.replica.is_blank() && ![0, me.incarnation].contains(&facts.known) {
             let claim = Claim { member: me.node, by: facts.cluster };
@@ -180,20 +179,6 @@ impl Cluster {
         }
         self.formation.peer_up(cx, requests, facts);
         self.removals.review(cx);
-    }
-
-    /// Takes a PROPOSE without a number, which may concern the members.
-    pub fn take_unnumbered(
-        &mut self,
-        cx: &mut Context,
-        from: ReplicaId,
-        term: Term,
-        proposal: &Proposal,
-    ) {
-        if let Some(notice) = removals::compat::notice_in(term, proposal) {
-            self.removals.take_notice(cx, from, notice);
-        }
-        self.members.take_announcement(cx, from, proposal);
     }
 
     fn region_request(

@@ -118,8 +118,7 @@ fn why_no_leader(cx: &Context) -> String {
     let (here, missing): (Vec<&Member>, Vec<&Member>) =
         members.members().filter(|m| m.role == MemberRole::Voter).partition(reached);
 
-    // Older versions send no notice of a removal. Their handshakes suggest it, but they may
-    // reflect an entry that is not committed.
+    // The handshakes suggest a removal, but they may reflect an entry that is not committed.
     let denies = |voter: ReplicaId| {
         let linked = cx.replica.peers().linked().get(&voter.node);
         linked.is_some_and(|it| it.replica == voter && !it.blank && it.known != me.incarnation)

@@ -22,12 +22,11 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
 use beachdb_env::Completion;
-use beachdb_proto::{FEATURE_NOTICES, Notice};
+use beachdb_proto::Notice;
 use beachdb_raft::Raft;
 use former_members::FormerMembers;
 use std::collections::BTreeMap;
 
-pub mod compat;
 mod former_members;
 
 /// The time between two notices to the same node.
@@ -117,11 +116,7 @@ impl Removals {
         self.outgoing.clear();
         for to in receivers {
             let Some(notice) = self.notice_for(&cx.replica, to) else { continue };
-            if cx.replica.peers().has_feature(to, FEATURE_NOTICES) == Some(true) {
-                self.outgoing.push((to, notice));
-            } else {
-                compat::send(cx, to, &notice);
-            }
+            self.outgoing.push((to, notice));
         }
     }
 }

@@ -33,7 +33,6 @@ use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use crate::types::FEATURE_REGIONS;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
@@ -359,7 +358,6 @@ fn check_members(
     requests: &Requests,
     maintenance: &Maintenance,
 ) -> Result<(), Refusal> {
-    cx.check_feature("regions", FEATURE_REGIONS)?;
     let status = cx.replica.raft().status();
     if let Some(learner) =
         cx.replica.raft().membership().members().find(|m| m.role != MemberRole::Voter)

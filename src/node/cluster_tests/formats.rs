@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::testing::Host;
-use crate::types::{FEATURE_DENSE_TABLES, FEATURE_TIMELINE, FEATURES, LOG_FEATURES, RULE_FEATURES};
+use crate::types::{LOG_FEATURES, RULE_FEATURES};
+use beachdb_base::batch::WriteBatch;
 use beachdb_env::OpenMode;
 use beachdb_env::sim::SimClock;
 use beachdb_sstable::{Compression, Table};
@@ -32,13 +33,12 @@ fn only_flushes(config: &mut NodeConfig) {
 }
 
 #[test]
-fn dense_tables_wait_for_every_member() {
+fn format_follows_the_rows() {
     let (mut cluster, leader) = Cluster::with_leader(3, only_flushes);
-    let follower = cluster.another(leader);
-    cluster.link(leader, follower, LOG_FEATURES & !FEATURE_DENSE_TABLES);
-    assert_eq!(next_format(&mut cluster, leader), 2);
-    cluster.link(leader, follower, LOG_FEATURES);
     assert_eq!(next_format(&mut cluster, leader), 4);
+    let (mut cluster, leader) = Cluster::upgraded(3, only_flushes);
+    cluster.link(leader, cluster.another(leader), LOG_FEATURES & !RULE_FEATURES);
+    assert_eq!(next_format(&mut cluster, leader), 1);
 }
 
 #[test]
@@ -52,16 +52,10 @@ fn default_compression_waits_for_dense_tables() {
 }
 
 #[test]
-fn flushes_of_a_mixed_cluster_allow_a_downgrade() {
-    let (mut cluster, leader) = Cluster::upgraded(3, only_flushes);
-    cluster.link(leader, cluster.another(leader), LOG_FEATURES & !RULE_FEATURES);
-    assert_eq!(next_format(&mut cluster, leader), 1);
-}
-
-#[test]
-#[ignore = "long"]
-fn timeline_waits_an_hour_after_the_last_upgrade() {
-    let (mut cluster, _) = Cluster::created_without(FEATURE_TIMELINE, 3, only_flushes);
+fn timeline_begins_in_a_cluster_without_one() {
+    let (mut cluster, _) = Cluster::created_with(WriteBatch::creation, 3, only_flushes);
+    let leader = cluster.elect();
+    assert_eq!(next_format(&mut cluster, leader), 3, "no clock has a date");
     for node in 1..=3 {
         cluster.crash(node, CrashKind::Process);
         let disk = cluster.host(node).disk.clone();
@@ -69,15 +63,8 @@ fn timeline_waits_an_hour_after_the_last_upgrade() {
         cluster.restart(node);
     }
 
-    for (features, minutes, format) in
-        [(FEATURES & !FEATURE_TIMELINE, 61, 3), (FEATURES, 59, 3), (FEATURES, 1, 4)]
-    {
-        (1..=3).for_each(|node| cluster.link(node, node % 3 + 1, features));
-        cluster.pass(3_000);
-        cluster.advance(minutes * 60_000);
-        cluster.pass(5_000);
-        let leader = cluster.elect();
-        assert_eq!(next_format(&mut cluster, leader), format, "after {minutes} minutes");
-    }
+    cluster.pass(5_000);
+    let leader = cluster.elect();
+    assert_eq!(next_format(&mut cluster, leader), 4);
     cluster.same_state();
 }

@@ -348,17 +348,10 @@ fn isolated_follower_refuses_what_it_has_not_sent() {
 }
 
 #[test]
-fn older_leader_and_admin_commands_get_not_leader() {
-    let (mut cluster, leader, follower) = three(|_| {});
+fn admin_commands_get_not_leader() {
+    let (mut cluster, _, follower) = three(|_| {});
     let refused = cluster.admin(follower, Admin::Transfer(None)).unwrap_err();
     assert_eq!((refused.code, refused.effect), NOT_APPLIED);
-    cluster.link(follower, leader, crate::FEATURES & !crate::FEATURE_PROPOSE);
-    cluster.intercept(proposals);
-    let origin = cluster.send_put(follower, "a", "1");
-    let refused = error(cluster.reply(follower, origin));
-    assert_eq!((refused.code, refused.effect), NOT_APPLIED);
-    assert_eq!(refused.leader, format!("node-{leader}:7400"));
-    assert_eq!(cluster.intercept(nothing), []);
 }
 
 #[test]

@@ -111,23 +111,20 @@ impl Cluster {
     /// The same for a cluster that an earlier version has created. It has no history yet, and its
     /// rows take sequence numbers.
     pub fn upgraded(nodes: u64, change: fn(&mut NodeConfig)) -> (Self, u64) {
-        Self::created_without(crate::types::FEATURE_REVISIONS, nodes, change)
+        Self::created_with(WriteBatch::no_op, nodes, change)
     }
 
-    /// The same for a version that lacked these features.
-    pub fn created_without(lacked: u64, nodes: u64, change: fn(&mut NodeConfig)) -> (Self, u64) {
-        let link_all = |cluster: &mut Self, without: u64| {
-            for node in 1..=nodes {
-                for other in cluster.others(node) {
-                    let features = cluster.node(other).config().features();
-                    cluster.link(node, other, features & !without);
-                }
-            }
-        };
+    /// The same for a version that began its log with this entry.
+    pub fn created_with(
+        first: fn() -> WriteBatch,
+        nodes: u64,
+        change: fn(&mut NodeConfig),
+    ) -> (Self, u64) {
         let mut cluster = Self::of(nodes, change);
-        link_all(&mut cluster, lacked | crate::types::RULE_FEATURES);
+        for node in 1..=nodes {
+            cluster.driver(node).node.router.cx.replica.peers_mut().old_first_entry = Some(first);
+        }
         let leader = cluster.elect();
-        link_all(&mut cluster, 0);
         (cluster, leader)
     }
 

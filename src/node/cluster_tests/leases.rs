@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::replica::apply::lease_clock::RENEWAL_PAUSE_NS;
-use crate::{FEATURE_LEASES, LOG_FEATURES};
 use beachdb_base::LeaseId;
 use beachdb_base::access::AccessChange;
 use beachdb_base::batch::WriteBatch;
@@ -387,28 +386,6 @@ fn lease_id_and_ttl_rules() {
     assert_eq!(grant(0), Ok((first + 3, 2_000)));
     assert_eq!(grant(0), Ok((next + (1 << 44), 2_000)), "a client has chosen its id");
     assert_eq!(grant(next), Err(ErrorCode::LeaseExists));
-}
-
-#[test]
-fn lease_waits_for_its_feature() {
-    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
-    let follower = cluster.another(leader);
-    cluster.link(leader, follower, LOG_FEATURES & !FEATURE_LEASES);
-    let applied = cluster.node(leader).applied();
-    let ids = [[1; 8]];
-    for request in [
-        LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: 5_000 },
-        LeaseRequest::Revoke(LeaseId(1)),
-        LeaseRequest::Renew(LeaseIds::new(&ids)),
-    ] {
-        assert_eq!(
-            leases(cluster.ask(leader, Request::Lease(request))),
-            Err(ErrorCode::BadRequest)
-        );
-    }
-    let refused = cluster.txn(leader, &then(vec![leased("k", LeaseId(1))])).unwrap_err();
-    assert!(refused.message.contains("does not support leases"), "{refused:?}");
-    assert_eq!(cluster.node(leader).applied(), applied);
 }
 
 /// Guarantee: F1

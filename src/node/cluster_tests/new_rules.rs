@@ -55,7 +55,8 @@ fn no_version_compare_passes_after_a_plain_put() {
 
 #[test]
 fn rules_wait_for_every_member_and_leave_old_versions_unchanged() {
-    let (mut cluster, leader) = Cluster::created_without(RULE_FEATURES, 3, |_| {});
+    let (mut cluster, leader) =
+        Cluster::created_with(WriteBatch::creation_with_timeline, 3, |_| {});
     let old = cluster.another(leader);
     cluster.link(leader, old, FEATURES & !RULE_FEATURES);
     cluster.put(leader, "before", "");
@@ -121,7 +122,7 @@ fn small_delete_succeeds_over_unreadable_tables() {
 
 #[test]
 fn early_cut_of_the_history_is_reported() {
-    let (mut cluster, node) = Cluster::created_without(RULE_FEATURES, 2, |_| {});
+    let (mut cluster, node) = Cluster::created_with(WriteBatch::creation_with_timeline, 2, |_| {});
     cluster.link(node, cluster.another(node), FEATURES & !RULE_FEATURES);
     for n in 0..MAX_RANGE_DELETES / 2 {
         cluster.delete_prefix(node, &format!("job/{n}/"));

@@ -2,7 +2,6 @@
 
 use super::*;
 use beachdb_env::sim::SimDisk;
-use beachdb_proto::FEATURE_NOTICES;
 use beachdb_raft::message::{Append, Body, Message, Proposal};
 
 fn grow(cluster: &mut Cluster, leader: u64, node: u64, life: u64) {
@@ -14,14 +13,13 @@ fn grow(cluster: &mut Cluster, leader: u64, node: u64, life: u64) {
     cluster.pass(500);
 }
 
-/// Every node learns what the others know about it now. With `features` 0, they seem to be 0.3.0.
-fn shake_hands(cluster: &mut Cluster, features: u64) {
+/// Every node learns what the others know about it now.
+fn shake_hands(cluster: &mut Cluster) {
     for node in cluster.running() {
         for other in cluster.others(node) {
             // The links of this harness carry no uid.
             let mut facts = testing::handshake(cluster.node(other), NodeId(node));
             facts.cluster = cluster.node(node).cluster();
-            facts.features |= features;
             cluster.driver(node).event(Event::PeerUp(facts));
         }
     }
@@ -51,20 +49,8 @@ fn spread_notices(cluster: &mut Cluster, node: u64) {
     for other in cluster.others(node) {
         cluster.cut(other, node);
     }
-    shake_hands(cluster, FEATURE_NOTICES);
+    shake_hands(cluster);
     cluster.pass(7_000);
-
-    // 0.3.0 sends its notices in any case.
-    for other in cluster.others(node) {
-        let sender = cluster.node(node);
-        let batches = vec![sender.raft().membership().to_entry()];
-        let applied = sender.applied();
-        let body =
-            Body::Propose(Proposal { run: 1, number: 0, applied, requires_login: false, batches });
-        let (from, term) = (sender.replica(), sender.raft().term());
-        let message = Message { from, to: cluster.replica(other), term, body };
-        cluster.deliver(message);
-    }
 }
 
 fn reason(cluster: &Cluster, node: u64) -> String {
@@ -200,7 +186,7 @@ fn old_image_sends_no_notice_to_older_versions() {
     roll_back(&mut cluster, 1, before_growth);
     cluster.heal();
     cluster.intercept(|it| it.from.node == NodeId(1) && matches!(it.body, Body::Propose(_)));
-    shake_hands(&mut cluster, 0);
+    shake_hands(&mut cluster);
     cluster.pass(3_000);
     assert_eq!(cluster.intercept(|_| false), []);
 }
@@ -208,13 +194,13 @@ fn old_image_sends_no_notice_to_older_versions() {
 /// Guarantee: N13
 #[test]
 fn running_member_learns_its_removal() {
-    for (size, features) in [(3, 0), (2, FEATURE_NOTICES), (3, FEATURE_NOTICES)] {
+    for size in [2, 3] {
         let (mut cluster, leader) = Cluster::with_leader(size, |_| {});
         let removed = cluster.another(leader);
-        shake_hands(&mut cluster, features);
+        shake_hands(&mut cluster);
         cluster.admin(leader, Admin::Remove(NodeId(removed))).unwrap();
         cluster.pass(100);
-        assert_eq!(cluster.node(removed).state(), NodeState::Removed, "{size}, {features}");
+        assert_eq!(cluster.node(removed).state(), NodeState::Removed, "{size}");
     }
 }
 
@@ -232,7 +218,7 @@ fn remove_stopped_member() -> (Cluster, u64, u64) {
 fn stopped_member_learns_its_removal_from_most_voters() {
     let (mut cluster, _, removed) = remove_stopped_member();
     cluster.restart(removed);
-    shake_hands(&mut cluster, 0);
+    shake_hands(&mut cluster);
     cluster.pass(2_000);
     assert_eq!(cluster.node(removed).state(), NodeState::Removed);
 }
@@ -262,7 +248,7 @@ fn stopped_member_learns_its_removal_from_the_last_voter() {
     cluster.restart(leader);
 
     cluster.restart(removed);
-    shake_hands(&mut cluster, FEATURE_NOTICES);
+    shake_hands(&mut cluster);
     cluster.pass(2_000);
     assert_eq!(cluster.node(removed).state(), NodeState::Removed);
 }
@@ -333,7 +319,7 @@ fn conflict_sends_nothing_to_an_old_learner() {
     cluster.join(2, 0);
     cluster.admin(1, Admin::AddLearner(learner(cluster.replica(2)))).unwrap();
     cluster.pass(1_500);
-    shake_hands(&mut cluster, FEATURE_NOTICES);
+    shake_hands(&mut cluster);
 
     refuse_as_outdated(&mut cluster, 1);
     assert_eq!(cluster.node(1).state(), NodeState::Conflict);
@@ -413,7 +399,7 @@ fn old_image_of_a_removed_leader_causes_no_conflict() {
     cluster.join(3, 0);
     cluster.admin(2, Admin::AddLearner(learner(cluster.replica(3)))).unwrap();
     cluster.pass(1_500);
-    shake_hands(&mut cluster, FEATURE_NOTICES);
+    shake_hands(&mut cluster);
 
     send_heartbeat(&mut cluster, former, 2);
     cluster.elect();

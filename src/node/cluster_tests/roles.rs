@@ -3,7 +3,7 @@
 use super::users::{BOB, ROOT, add, ask, change, code, guarded, log_in, token};
 use super::*;
 use crate::replica::rows::Replicated;
-use beachdb_base::access::{AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, Secret};
+use beachdb_base::access::{AccessChange, AccessRefusal, Rights, RoleChange, RoleStep};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_USER_ROLES;
@@ -223,28 +223,6 @@ fn lagging_leader_does_not_write_with_a_right_that_a_follower_has_revoked() {
     assert_eq!(code(&ask(&mut cluster, leader, ROOT, remove)), Some(ErrorCode::Busy));
     cluster.hold(leader, Lane::Replica, false);
     assert_eq!(code(&cluster.answer(leader, origin)), DENIED);
-}
-
-#[test]
-fn older_members_get_neither_roles_nor_forwarded_changes_of_users() {
-    let (mut cluster, leader, follower) = with_follower();
-    let older = crate::FEATURES & !crate::FEATURE_ROLES;
-    cluster.link(follower, leader, older);
-    cluster.link(leader, follower, older);
-    assert_eq!(
-        code(&change(&mut cluster, follower, ROOT, &add("eve", false, "e/"))),
-        Some(ErrorCode::NotLeader)
-    );
-    for new in [role("app", RoleStep::Add), AccessChange::Alarm { member: 0, on: true }] {
-        let encoded = new.encode();
-        let refused = error(Some(ask(
-            &mut cluster,
-            leader,
-            ROOT,
-            Request::Admin(AdminRequest::Access(Secret(&encoded))),
-        )));
-        assert!(refused.message.contains("does not support roles and alarms"), "{refused:?}");
-    }
 }
 
 /// Guarantee: E7

@@ -2,8 +2,7 @@
 
 use super::users::{BOB, ROOT, ask, code, guarded};
 use super::*;
-use crate::types::{FEATURE_NEW_HISTORY, FEATURE_TIMELINE};
-use crate::{FEATURE_SESSION_SHARES, FEATURES};
+use crate::FEATURE_SESSION_SHARES;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::new_history::NewHistory;
 use beachdb_env::Lane;
@@ -158,25 +157,6 @@ fn sessions_of_other_users_are_not_displaced() {
     assert_eq!(cluster.node(follower).router.cx.replica.rows().session_stats().outcomes, 4);
 }
 
-/// Guarantee: N8
-#[test]
-fn session_shares_wait_for_their_feature() {
-    let (mut cluster, leader) = guarded(|config| config.max_sessions = 4);
-    let old = cluster.another(leader);
-    cluster.link(leader, old, FEATURES & !FEATURE_SESSION_SHARES);
-    let idle = register_as(&mut cluster, leader, ROOT);
-    for _ in 0..4 {
-        register_as(&mut cluster, leader, BOB);
-    }
-    let evicted = ask(&mut cluster, leader, ROOT, write_request(&session_put(idle, 1, "v")));
-    assert_eq!(code(&evicted), Some(ErrorCode::UnknownSession), "as in the older version");
-    register_as(&mut cluster, leader, ROOT);
-    cluster.pass(2_000);
-    assert!(!has_shares(&cluster, leader));
-    cluster.link(leader, old, FEATURES);
-    cluster.run_until(2_000, |c| has_shares(c, old));
-}
-
 #[test]
 fn first_session_has_an_offset_and_takes_no_revision() {
     for node in 1..=3 {
@@ -224,17 +204,5 @@ fn first_session_waits_for_a_change_of_members() {
         let response = cluster.answer(node, origin);
         let Response::Registered(session) = response else { panic!("{response:?}") };
         assert!(session.client_id > cluster.session_offset(leader));
-    }
-}
-
-/// Guarantee: N8
-#[test]
-fn sessions_have_no_offset_if_a_member_lacks_it_at_the_first_one() {
-    let lacked = FEATURE_NEW_HISTORY | FEATURE_TIMELINE;
-    let (mut cluster, leader) = Cluster::created_without(lacked, 3, |_| {});
-    let old = cluster.another(leader);
-    for features in [FEATURES & !lacked, FEATURES] {
-        cluster.link(leader, old, features);
-        assert_eq!(cluster.register(leader), cluster.node(leader).applied().0);
     }
 }

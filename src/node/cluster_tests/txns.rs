@@ -3,8 +3,7 @@
 
 use super::*;
 use crate::testing::txn_model::{Keys, TxnModel, TxnSource};
-use crate::types::FEATURE_LARGE_TXNS;
-use crate::{FEATURE_LEASES, FEATURE_TXNS, LOG_FEATURES, SliceRange};
+use crate::{FEATURE_LEASES, SliceRange};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::KeysChange;
 use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
@@ -137,20 +136,6 @@ fn versions_come_with_a_snapshot() {
     assert_eq!(cluster.txn_keys(leader), model.keys);
 }
 
-#[test]
-fn txns_wait_until_every_member_supports_them() {
-    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
-    let follower = cluster.another(leader);
-    cluster.link(leader, follower, LOG_FEATURES & !FEATURE_TXNS);
-    let put = TxnOp::put(b"k".to_vec(), b"v".to_vec());
-    let txn = Txn { then_ops: vec![put], ..Txn::default() };
-    let refused = cluster.txn(leader, &txn).unwrap_err();
-    assert_eq!((refused.code, refused.effect), (ErrorCode::BadRequest, Outcome::NotApplied));
-    assert!(refused.message.contains("does not support transactions"), "{}", refused.message);
-    cluster.link(leader, follower, LOG_FEATURES);
-    assert!(cluster.txn(leader, &txn).unwrap().succeeded);
-}
-
 /// A node that cannot read what a transaction compares stops there, and continues when it can.
 #[test]
 fn txn_that_cannot_be_judged_stops_apply_until_the_disk_works() {
@@ -213,30 +198,6 @@ fn large_txn_counts_each_key_once() {
     let empty = cluster.large_txn(leader, &txn).unwrap();
     assert_eq!((empty.seq, empty.ops), (last, deleted(&[0; 5])));
     cluster.same_state();
-}
-
-#[test]
-fn large_txn_is_plain_in_a_mixed_cluster() {
-    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
-    let follower = cluster.another(leader);
-    cluster.link(leader, follower, LOG_FEATURES & !FEATURE_LARGE_TXNS);
-    let long = Txn { then_ops: vec![delete_each("a", "b"); 129], ..Txn::default() };
-    let refused = cluster.large_txn(leader, &long).unwrap_err();
-    assert_eq!((refused.code, refused.effect), (ErrorCode::BatchTooLarge, Outcome::NotApplied));
-    let delete_two = |cluster: &mut Cluster| {
-        ["a1", "a2"].iter().for_each(|key| cluster.put(leader, key, "v"));
-        let txn = Txn { then_ops: vec![delete_each("a", "b")], ..Txn::default() };
-        assert_eq!(cluster.large_txn(leader, &txn).unwrap().ops, deleted(&[2]));
-        let node = cluster.node(leader);
-        (
-            node.machine().range_deletes(),
-            node.router.cx.replica.rows().features() & FEATURE_LARGE_TXNS,
-        )
-    };
-    assert_eq!(delete_two(&mut cluster), (0, 0));
-    cluster.link(leader, follower, LOG_FEATURES);
-    assert_eq!(delete_two(&mut cluster), (1, FEATURE_LARGE_TXNS));
-    assert!(cluster.large_txn(leader, &long).is_ok());
 }
 
 /// Only the node with the client has the reads that the log entry omits.

@@ -496,18 +496,6 @@ fn users_survive_a_restart_and_come_with_a_snapshot() {
     cluster.same_state();
 }
 
-/// Guarantee: U7
-#[test]
-fn there_are_no_users_while_a_member_does_not_know_them() {
-    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
-    let old = cluster.another(leader);
-    cluster.link(leader, old, FEATURES & !FEATURE_USERS);
-    let refused = change(&mut cluster, leader, ROOT, &add("root", true, ""));
-    assert_eq!(code(&refused), Some(ErrorCode::BadRequest), "{refused:?}");
-    cluster.link(leader, old, FEATURES);
-    assert_eq!(code(&change(&mut cluster, leader, ROOT, &add("root", true, ""))), None);
-}
-
 #[test]
 fn a_node_that_was_told_so_asks_nobody_or_everybody_whatever_the_cluster_says() {
     let (mut cluster, leader) = Cluster::with_leader(1, |config| config.logins = Logins::Required);

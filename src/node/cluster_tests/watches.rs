@@ -492,26 +492,6 @@ fn history_ends_early_where_it_would_hold_up_range_deletes() {
     assert!(ms < 30_000, "{ms} ms");
 }
 
-#[test]
-fn history_waits_until_every_member_supports_it() {
-    let (mut cluster, leader) = Cluster::upgraded(3, |_| {});
-    let follower = cluster.another(leader);
-    cluster.link(leader, follower, LOG_FEATURES & !FEATURE_HISTORY);
-    let refused = error(Some(cluster.ask(leader, all(SequenceNumber::ZERO, 0))));
-    assert_eq!(refused.code, ErrorCode::BadRequest);
-    assert!(refused.message.contains("does not support watches"), "{}", refused.message);
-    // A transaction would begin the history, too.
-    let put = TxnOp::put(b"k".to_vec(), b"v".to_vec());
-    let txn = WriteBatch::txn(&Txn { then_ops: vec![put], ..Txn::default() }).unwrap();
-    let txn = txn_request(&txn);
-    assert_eq!(error(Some(cluster.ask(leader, txn))).code, ErrorCode::BadRequest);
-    cluster.pass(2_000);
-    assert_eq!(cluster.node(leader).status(Nanos(0)).history_floor, None);
-    cluster.link(leader, follower, LOG_FEATURES);
-    assert!(matches!(cluster.ask(leader, txn), Response::Txn(_)));
-    assert!(cluster.node(leader).status(Nanos(0)).history_floor.is_some());
-}
-
 /// Guarantee: U2
 #[test]
 fn watch_ends_when_its_user_may_no_longer_read_the_range() {

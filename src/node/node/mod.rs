@@ -16,7 +16,6 @@ use crate::requests::admission::fair_queue::UserId;
 use crate::requests::context::Context;
 use crate::requests::leadership;
 use crate::types::Event;
-use crate::types::FEATURE_LOGIN_TOKENS;
 use crate::{Action, MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};
 use crate::{
     CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus, Neighbors,
@@ -259,7 +258,7 @@ impl Node {
     }
 }
 
-/// Notices of removal. A driver that announces their feature bit must carry them.
+/// Notices of removal, which the driver must carry.
 impl Node {
     /// The notices to send after this turn, each on the link to its receiver.
     pub fn take_notices(&mut self) -> Vec<(ReplicaId, Notice)> {
@@ -461,21 +460,8 @@ impl Node {
             name: known.user.name.clone(),
             is_admin: known.user.admin,
             verifier: known.user.token.unwrap_or(Verifier::NOBODY),
-            replaced: users.replaced_verifier(&known.user.name),
             used_s,
         })
-    }
-
-    /// Whether every member is known to support login tokens and slow password hashes.
-    #[must_use]
-    pub fn has_login_tokens(&self) -> bool {
-        self.router.cx.replica.lacks(FEATURE_LOGIN_TOKENS).is_none()
-    }
-
-    /// Whether every member is known to check passwords with bcrypt.
-    #[must_use]
-    pub fn has_bcrypt(&self) -> bool {
-        self.router.cx.replica.lacks(crate::types::FEATURE_BCRYPT).is_none()
     }
 
     /// The name of the last user of a connection, if it has a login.

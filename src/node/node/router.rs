@@ -361,7 +361,7 @@ impl Router {
         let mut leaders_commit = None;
         match &message.body {
             Body::Propose(proposal) if proposal.number == 0 && message.check().is_ok() => {
-                self.cluster.take_unnumbered(cx, from, term, proposal);
+                self.cluster.members.take_announcement(cx, from, proposal);
                 return requests.forwarded_message(cx, message);
             }
             Body::Propose(_) | Body::ProposeReply(_) => {

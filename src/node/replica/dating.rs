@@ -4,27 +4,21 @@
 //! change, so the last write before a pause gets its exact time.
 //!
 //! In a cluster that an earlier version has created, the first mark begins the
-//! [timeline](super::rows::timeline), and prevents a downgrade. So it waits for [`GRACE_NS`].
+//! [timeline](super::rows::timeline), as soon as only changes of keys take sequence numbers.
 
 use super::core::Core;
 use super::disk::space::Space;
-use super::raft::peers::Peers;
-use crate::types::{FEATURE_NEW_HISTORY, FEATURE_TIMELINE};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::timeline::TimeMark;
-use beachdb_base::{Member, Nanos, SequenceNumber};
+use beachdb_base::{Nanos, SequenceNumber};
 
 const EVERY_NS: u64 = 1_000_000_000;
-/// For this long after the last member's upgrade, an operator can still downgrade.
-const GRACE_NS: u64 = 3_600_000_000_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Dating {
     /// The last sequence number, and when this node applied it.
     last: (SequenceNumber, Nanos),
     next_mark: Nanos,
-    /// Since when all members have been linked, and have supported the timeline.
-    supported_since: Option<Nanos>,
 }
 
 impl Dating {
@@ -37,13 +31,7 @@ impl Dating {
     }
 
     /// The entry to propose in this turn. If it is lost, the next one replaces it.
-    pub fn due(
-        &mut self,
-        core: &Core,
-        space: &Space,
-        peers: &Peers,
-        now: Nanos,
-    ) -> Option<WriteBatch> {
+    pub fn due(&mut self, core: &Core, space: &Space, now: Nanos) -> Option<WriteBatch> {
         let seq = core.machine.last_seq();
         if self.last.0 != seq {
             self.last = (seq, now);
@@ -60,32 +48,14 @@ impl Dating {
         }
 
         self.next_mark = now.plus(EVERY_NS);
-        let is_allowed = dated.is_some() || self.may_begin(core, peers, now);
+        let is_allowed = dated.is_some() || core.replicated.numbers_keys_only();
         if !is_allowed || !core.is_running_leader() || space.is_read_only(core) {
             return None;
         }
         let mark = self.newest(core, now)?;
         if dated.is_none() {
-            log::info!(
-                "history: times and batches are recorded from now on, which prevents a downgrade"
-            );
+            log::info!("history: times and batches are recorded from now on");
         }
         Some(WriteBatch::time_mark(mark))
-    }
-
-    fn may_begin(&mut self, core: &Core, peers: &Peers, now: Nanos) -> bool {
-        // A member without a link may have been stopped for its downgrade.
-        let is_supported = core.raft.membership().members().all(|Member { replica, .. }| {
-            *replica == core.id() || peers.has_feature(*replica, FEATURE_TIMELINE) == Some(true)
-        });
-        if !is_supported || !core.replicated.numbers_keys_only() {
-            self.supported_since = None;
-            return false;
-        }
-
-        // A cluster with an offset of session ids cannot be downgraded anyway.
-        let has_offset = core.replicated.features() & FEATURE_NEW_HISTORY != 0;
-        let since = *self.supported_since.get_or_insert(now);
-        has_offset || now.since(since) >= GRACE_NS
     }
 }

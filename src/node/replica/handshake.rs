@@ -14,6 +14,7 @@
 //! | belongs to a cluster without any member that this blank node lists | `WRONG_CLUSTER` |
 //! | is the only voter in a membership that this node knows to be outdated | `CONDITION_FAILED` |
 //! | meant to dial a different node | `WRONG_NODE` |
+//! | is older than 0.5.0. Its claim still counts | `BAD_VERSION` |
 //!
 //! Any other HELLO is accepted, even from a node that is not a member, because a new node must talk
 //! to the members that add it. Its messages reach Raft, which counts only members.
@@ -36,12 +37,12 @@ pub(crate) use expectations::hash_of;
 pub use remarks::{Flags, Remarks};
 
 use super::descent::{self, Kinship};
-use crate::{LOG_FEATURES, NodeState, PeerFacts};
+use crate::{BASELINE_FEATURES, LOG_FEATURES, NodeState, PeerFacts};
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, NodeId, ReplicaId};
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
-/// The refusal of an invitation or an inquiry by a rival.
+/// The refusal of an invitation by a rival.
 pub const RIVAL: ErrorCode = ErrorCode::ConditionFailed;
 /// The refusal of any other call that proves that the caller has lost committed entries.
 pub const OUTDATED: ErrorCode = ErrorCode::ConditionFailed;
@@ -522,7 +523,19 @@ fn check_hello(me: &Me, node: &Receiver, hello: &PeerHello) -> Result<(), ErrorR
             ),
         );
     }
-    Ok(())
+    check_version(other, hello.features).or_else(|why| refuse(ErrorCode::BadVersion, why))
+}
+
+/// Refuses a peer that is older than 0.5.0.
+pub fn check_version(peer: NodeId, features: u64) -> Result<(), String> {
+    if features & BASELINE_FEATURES == BASELINE_FEATURES {
+        return Ok(());
+    }
+    Err(format!(
+        "node {peer} runs a version before 0.5.0, which {} does not talk to: stop it, and start it \
+         with the new program. Its data is kept",
+        software()
+    ))
 }
 
 /// Whether two nodes may exchange messages: they are in the same cluster, or one of them is blank

@@ -261,7 +261,7 @@ impl Replica {
 
     /// See [`SessionOffset::prepare`].
     pub fn prepare_sessions(&mut self, batches: &[Bytes]) -> Result<(), ProposeError> {
-        self.session_offset.prepare(&mut self.core, &self.peers, batches)
+        self.session_offset.prepare(&mut self.core, batches)
     }
 
     /// Passes an event to Raft, and carries out its actions. The caller starts the log's job.
@@ -315,7 +315,7 @@ impl Replica {
             }
             // A node in conflict still leads its own log, which must not reach its old learners.
             RaftAction::Send { .. } if core.lifecycle.state() == NodeState::Conflict => {}
-            RaftAction::Send { message, after } => io.send(core, step, &self.peers, message, after),
+            RaftAction::Send { message, after } => io.send(core, step, message, after),
             RaftAction::Proposed { first, term } => {
                 step.consequences.answer = Ok(Some(step::Placement { first, term }));
             }
@@ -453,7 +453,7 @@ impl Replica {
         if self.apply.history.may_be_due(&self.core) {
             self.propose_due_floor(&mut step);
         }
-        if let Some(entry) = self.dating.due(&self.core, &self.space, &self.peers, now)
+        if let Some(entry) = self.dating.due(&self.core, &self.space, now)
             && self.lifecycle().barrier().is_none()
         {
             self.propose_own(&mut step, entry);
@@ -467,7 +467,7 @@ impl Replica {
 
     fn propose_due_floor(&mut self, step: &mut Step<'_>) {
         let history = &mut self.apply.history;
-        if let Some(entry) = history.due_floor(&mut self.core, &self.space, &self.peers, step.now) {
+        if let Some(entry) = history.due_floor(&mut self.core, &self.space, step.now) {
             self.propose_own(step, entry);
         }
     }
@@ -629,7 +629,7 @@ impl Replica {
         if needs_space {
             self.release_log(&mut Step::new(now, out));
         }
-        let dense = self.peers.allow_dense_tables(&self.core);
+        let dense = self.core.replicated.numbers_keys_only();
         self.core.machine.write_dense_tables(dense);
         self.core.machine.write_sections(self.core.replicated.timeline().since().is_some());
         let wants_flush =
@@ -1049,6 +1049,11 @@ impl Replica {
 
     pub fn read_only_reason(&self) -> Option<String> {
         self.space.read_only_reason(&self.core)
+    }
+
+    #[cfg(test)]
+    pub const fn peers_mut(&mut self) -> &mut Peers {
+        &mut self.peers
     }
 
     /// Why the log cannot have entries that need this feature yet.

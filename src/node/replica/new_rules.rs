@@ -7,7 +7,7 @@
 
 use crate::replica::core::Core;
 use crate::replica::raft::peers::Peers;
-use crate::types::{FEATURE_MANY_LOGINS, FEATURE_SESSION_SHARES, RULE_FEATURES};
+use crate::types::RULE_FEATURES;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, FLAG_CONDITIONS, WriteBatch, kind};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::{Nanos, Term};
@@ -58,13 +58,12 @@ impl NewRules {
             return None;
         }
 
-        let is_supported = |feature| peers.lacks(core, feature).is_none();
         let rows = &core.replicated;
-        let entry = if rows.needs_session_shares() && is_supported(FEATURE_SESSION_SHARES) {
+        let entry = if rows.needs_session_shares() {
             WriteBatch::session_shares()
-        } else if rows.needs_many_logins() && is_supported(FEATURE_MANY_LOGINS) {
+        } else if rows.needs_many_logins() {
             WriteBatch::many_logins()
-        } else if needs_lease_rights(core) && is_supported(RULE_FEATURES) {
+        } else if needs_lease_rights(core) && peers.lacks(core, RULE_FEATURES).is_none() {
             WriteBatch::rules(RULE_FEATURES)
         } else {
             return None;

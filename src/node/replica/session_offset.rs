@@ -4,15 +4,12 @@
 //! an empty one at the same address. Without an offset, it could share its id with a new session,
 //! and the writes of one would count as retries of the other's.
 //!
-//! The entry is a MEMBERSHIP with the same members and a [`NewHistory`], which released versions
-//! already apply. It follows no gap in the terms, so it skips no revisions.
+//! The entry is a MEMBERSHIP with the same members and a [`NewHistory`]. It follows no gap in the terms, so it skips no revisions.
 //!
 //! Invariant: the entry precedes the first registration in the leader's log. So every replica that
 //! applies the registration has the offset, even after a change of leaders.
 
 use super::core::Core;
-use super::raft::peers::{Lack, Peers};
-use crate::types::FEATURE_TIMELINE;
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::new_history::NewHistory;
@@ -33,19 +30,6 @@ impl SessionOffset {
         !core.replicated.has_session_numbering() && self.proposed_in != core.raft.term()
     }
 
-    fn is_allowed(core: &Core, peers: &Peers) -> bool {
-        // Every version with the timeline applies the entry. Unlike the entry's own feature, the
-        // timeline is never assumed of an absent member.
-        let is_supported = match peers.lacks(core, FEATURE_TIMELINE) {
-            None => true,
-            // As at the creation, a founder that may never return prevents nothing.
-            Some(Lack::Unknown(_)) => peers.has_formed(),
-            Some(Lack::Feature(_)) => false,
-        };
-        // In the old numbering, the entry's rows would take revisions.
-        is_supported && core.replicated.numbers_keys_only()
-    }
-
     /// Whether registrations must wait at this leader. The rows must show what earlier leaders have
     /// done, and Raft allows only one uncommitted membership.
     pub fn is_blocked(&self, core: &Core) -> bool {
@@ -56,12 +40,7 @@ impl SessionOffset {
 
     /// Makes Raft append the entry first, if `batches` begin the first session. The caller must
     /// propose them next, unless this fails.
-    pub fn prepare(
-        &mut self,
-        core: &mut Core,
-        peers: &Peers,
-        batches: &[Bytes],
-    ) -> Result<(), ProposeError> {
+    pub fn prepare(&mut self, core: &mut Core, batches: &[Bytes]) -> Result<(), ProposeError> {
         if !self.is_undecided(core) || !batches.iter().any(|batch| begins_session(batch)) {
             return Ok(());
         }
@@ -70,7 +49,8 @@ impl SessionOffset {
             return Err(ProposeError::NoCommitInTerm);
         }
 
-        if Self::is_allowed(core, peers) {
+        // In the old numbering, the entry's rows would take revisions.
+        if core.replicated.numbers_keys_only() {
             core.raft.request_history(history(core))?;
             self.proposed_in = core.raft.term();
         }

@@ -181,10 +181,9 @@ pub(crate) fn path(cx: &Context) -> Path {
     let is_in_term = cx.replica.machine().applied().1 == cx.replica.raft().term()
         || beachdb_base::planted!(ProposesAgainEarly);
     let is_current = is_in_term && cx.replica.has_caught_up() && cx.replica.knows_users();
-    match cx.replica.peers().knows_proposals(leader) {
-        Some(false) => Path::Closed,
-        Some(true) if is_current => Path::Open(leader),
-        _ => Path::Blocked(Nanos::MAX),
+    match is_current && cx.replica.peers().is_linked(leader) {
+        true => Path::Open(leader),
+        false => Path::Blocked(Nanos::MAX),
     }
 }
 

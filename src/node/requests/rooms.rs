@@ -6,14 +6,14 @@
 //! Invariants:
 //! - A put is refused only if a voter has recently reported too little room, and the voters with
 //!   room do not form a majority. Silence alone causes no refusal.
-//! - A member whose pulse has no `Room`, such as an older version, counts as having enough.
+//! - A member whose pulse has no `Room` counts as having enough.
 //! - Each pulse replaces the sender's last report, so a refusal ends with its cause.
 
 use crate::replica::Replica;
 use crate::replica::disk::space::LARGE_WRITE_BYTES;
 use beachdb_base::limits::DEFAULT_DEADLINE_MS;
 use beachdb_base::{LogIndex, Nanos, NodeId, ReplicaId};
-use beachdb_proto::{FEATURE_PULSES, Pulse};
+use beachdb_proto::Pulse;
 use beachdb_raft::LogView;
 use std::collections::BTreeMap;
 
@@ -129,7 +129,7 @@ impl Rooms {
         patience_ns: u64,
         lacks_room: impl Fn(&Report) -> bool,
     ) -> Option<NodeId> {
-        // An older version sends no pulses, and a saturated link delays them.
+        // A saturated link delays the pulses.
         let replies = |voter: ReplicaId| {
             replica.raft().status().followers.iter().any(|it| it.replica == voter && it.recent)
         };
@@ -139,7 +139,7 @@ impl Rooms {
             voters += 1;
             let report = self.reports.get(&voter);
             let silent_ns = now.since(report.map(|it| it.at).or(self.first_at).unwrap_or(now));
-            let is_linked = replica.peers().has_feature(voter, FEATURE_PULSES).is_some();
+            let is_linked = replica.peers().is_linked(voter);
 
             match report.filter(|it| is_linked && silent_ns < it.fresh_ns) {
                 Some(report) if lacks_room(report) => lacking = Some(voter.node),

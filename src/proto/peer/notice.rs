@@ -7,8 +7,6 @@ use beachdb_base::{LogIndex, Membership, Term};
 
 const OPCODE: u8 = 0x54;
 const ROWS: usize = 3;
-/// The bit in HELLO by which a node accepts these frames.
-pub const FEATURE_NOTICES: u64 = 1 << 26;
 
 /// A notice of removal. The receiver decides whether it is evidence.
 #[derive(Clone, PartialEq, Eq, Debug)]

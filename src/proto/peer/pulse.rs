@@ -8,18 +8,6 @@ const OPCODE: u8 = 0x52;
 const ROWS: usize = 10;
 const DIGEST_ROWS: usize = 7;
 const STRAIN_ROWS: usize = 2;
-/// The bit in HELLO by which a node accepts these frames.
-pub const FEATURE_PULSES: u64 = 1 << 22;
-/// The bit in HELLO by which a node accepts a pulse with a [`Digest`].
-pub const FEATURE_DIGESTS: u64 = 1 << 27;
-/// The bit in HELLO by which a node accepts a pulse with a [`Strain`].
-pub const FEATURE_STRAIN: u64 = 1 << 28;
-/// The bit in HELLO by which a node accepts a pulse with an election timeout.
-pub const FEATURE_TIMEOUTS: u64 = 1 << 30;
-/// The bit in HELLO by which a node accepts a pulse with [`Pulse::is_idle`].
-pub const FEATURE_IDLE: u64 = 1 << 31;
-/// The bit in HELLO by which a node accepts a pulse with a [`Room`].
-pub const FEATURE_ROOM: u64 = 1 << 32;
 
 /// A member's disk space for puts, and the space that it asks its followers to free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -103,16 +91,15 @@ pub struct Pulse {
     pub may_lead: bool,
     /// Parts of a large frame from the receiver are arriving.
     pub is_receiving: bool,
-    /// No client has waited for its state since its last pulse. Only a node with [`FEATURE_IDLE`]
-    /// sends or receives it.
+    /// No client has waited for its state since its last pulse.
     pub is_idle: bool,
-    /// Only a node with [`FEATURE_DIGESTS`] sends or receives it.
+    /// The last checksums of its state.
     pub digest: Option<Digest>,
-    /// Only a node with [`FEATURE_STRAIN`] sends or receives it.
+    /// The delay and the losses on its link to the leader.
     pub strain: Option<Strain>,
-    /// Only a node with [`FEATURE_TIMEOUTS`] sends or receives it, and only after a strain.
+    /// Its election timeout. It is sent only after a strain.
     pub election_timeout_ns: Option<u64>,
-    /// Only a node with [`FEATURE_ROOM`] sends or receives it, and only after an election timeout.
+    /// Its free disk space. It is sent only after an election timeout.
     pub room: Option<Room>,
 }
 

@@ -8,8 +8,6 @@ use bytes::Bytes;
 
 /// The opcode.
 pub const REPORT_OPCODE: u8 = 0x51;
-/// The bit in HELLO by which a node accepts these frames.
-pub const FEATURE_REPORTS: u64 = 1 << 17;
 
 /// A frame with [`REPORT_OPCODE`].
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -175,14 +175,7 @@ impl RegionLoop {
             cluster: place.cluster_id.clone(),
             peer_address: place.advertised.peer.clone(),
             client_address: place.advertised.client.clone(),
-            features: node.config().features()
-                | beachdb_proto::peer::FEATURE_REPORTS
-                | beachdb_proto::FEATURE_NOTICES
-                | beachdb_proto::FEATURE_DIGESTS
-                | beachdb_proto::FEATURE_STRAIN
-                | beachdb_proto::FEATURE_TIMEOUTS
-                | beachdb_proto::FEATURE_IDLE
-                | beachdb_proto::FEATURE_ROOM,
+            features: node.config().features(),
             expectations: place.opening.expectations.clone(),
         };
         let jobs = Arc::clone(&env.jobs);

@@ -67,8 +67,6 @@ impl Accounts for Front<'_> {
     fn login_inputs(&mut self) -> LoginInputs {
         let mut random = self.cx.system.random();
         LoginInputs {
-            has_login_tokens: self.cx.service.node().has_login_tokens(),
-            has_bcrypt: self.cx.service.node().has_bcrypt(),
             token_bits: std::array::from_fn(|_| random.next_u64()),
             salt_bits: std::array::from_fn(|_| random.next_u64()),
         }

@@ -253,7 +253,7 @@ fn assemble(
         cluster_uid: ClusterUid::NONE,
         peer_address: String::new(),
         client_address: String::new(),
-        features: 0,
+        features: beachdb_node::FEATURES,
     };
     let random = Box::new(sim::SimRandom::new(1));
     let peers = Peers::new(me, ports.peer, system.network(), Arc::clone(&env.jobs), random);
@@ -705,7 +705,7 @@ fn hello(incarnation: u64, peer_address: String) -> PeerFrame {
         min_version: peer::PEER_PROTOCOL_VERSION,
         max_version: peer::PEER_PROTOCOL_VERSION,
         lane: Lane::Raft,
-        features: 0,
+        features: beachdb_node::FEATURES,
         replica: ReplicaId { node: NodeId(2), incarnation },
         wanted: NodeId(1),
         blank: false,

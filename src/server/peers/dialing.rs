@@ -24,7 +24,6 @@
 //! - After a start, to each address in that list whose number belongs to no member. Under etcd's
 //!   flags, these numbers are hashes of the new addresses. A wrong node refuses the call.
 
-use super::compat;
 use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
 use super::tcp_meter::TcpMeter;
@@ -340,8 +339,6 @@ pub struct Introduction {
     token: Option<usize>,
     /// The present attempt has reached the node.
     has_connected: bool,
-    /// The node has ignored the asker in a survey, so it gets the inquiry of 0.3.0.
-    is_older: bool,
     retries: u32,
     deadline: Nanos,
 }
@@ -371,7 +368,6 @@ impl Peers {
             addresses: VecDeque::new(),
             token: None,
             has_connected: false,
-            is_older: false,
             retries: 0,
             deadline: now.plus(INTRODUCTION_NS),
         };
@@ -717,9 +713,6 @@ impl Peers {
                 let remarks = self.me.expectations.invitation(*call, &introduction.address);
                 hello(Lane::Raft, introduction.node, *call, remarks)
             }
-            ProbeKind::Survey(_) if introduction.is_older => {
-                PeerLink::dialed(now, compat::inquiry(&self.me, introduction.node))
-            }
             ProbeKind::Survey(survey) => {
                 let token = self.me.expectations.token();
                 PeerLink::surveying(now, &Survey { token, ..survey.clone() })
@@ -800,6 +793,18 @@ impl Peers {
             Purpose::Introduction(id) => {
                 self.answer_introduction(now, id, handshake::newcomer(&self.me, wanted, facts));
             }
+            Purpose::Lane(node, _)
+                if let Err(why) = handshake::check_version(node, facts.features) =>
+            {
+                // The old node may belong to a cluster that this blank one must not found again.
+                let me = self.me.replica;
+                if self.blank && ![0, me.incarnation].contains(&facts.known) {
+                    let report = handshake::Report::Claimed { member: me.node, is_named: false };
+                    let (address, cluster) = (facts.peer_address, facts.cluster);
+                    self.happened.push(Happened::Called { report, address, cluster });
+                }
+                self.close(now, token, &why);
+            }
             Purpose::Lane(node, lane) => {
                 let Some(peer) = self.peers.get_mut(&node) else { return };
                 let slot = peer.slot_mut(lane);
@@ -819,25 +824,8 @@ impl Peers {
         }
     }
 
-    /// A survey was answered.
-    pub(super) fn survey_answered(
-        &mut self,
-        now: Nanos,
-        token: usize,
-        id: u64,
-        reply: SurveyReply,
-    ) {
-        let Some(introduction) = self.introductions.get_mut(&id) else { return };
-        let is_inquiry = matches!(&introduction.kind, ProbeKind::Survey(it) if it.asker.is_some());
-        if is_inquiry && reply.is_rival.is_none() {
-            // The end of the connection makes the introduction dial again.
-            introduction.is_older = true;
-            return self.close(now, token, "the node needs the inquiry of 0.3.0");
-        }
-        self.end_survey(now, id, reply);
-    }
-
-    fn end_survey(&mut self, now: Nanos, id: u64, reply: SurveyReply) {
+    /// A survey was answered or refused.
+    pub(super) fn end_survey(&mut self, now: Nanos, id: u64, reply: SurveyReply) {
         let Some(Introduction { callback, node, address, .. }) = self.introductions.get(&id) else {
             return;
         };
@@ -872,7 +860,7 @@ impl Peers {
         // refusals, the introduction is retried.
         let Some(Introduction { kind, address, .. }) = self.introductions.get(&id) else { return };
         if matches!(kind, ProbeKind::Survey(_)) {
-            self.end_survey(now, id, compat::reply_in(error));
+            self.end_survey(now, id, SurveyReply::default());
         } else if error.code == handshake::RIVAL {
             self.happened.push(Happened::ListedRival(address.clone()));
             self.answer_introduction(now, id, Err(error.to_string()));

@@ -28,7 +28,6 @@ mod tests;
 
 pub use outbound::{Class, NotTaken};
 
-use super::compat;
 use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
 use beachdb_base::{ClusterUid, Membership, Nanos, Term};
 use beachdb_proto::peer::{
@@ -155,8 +154,6 @@ pub struct PeerLink {
     pong: PeerPong,
     /// The notice to send after the next reply to PING, if the peer is a replaced member.
     notice: Option<Notice>,
-    /// The peer has asked its question with a HELLO, so it expects a refusal.
-    is_older_inquiry: bool,
 }
 
 impl PeerLink {
@@ -177,7 +174,6 @@ impl PeerLink {
             dropped_at: None,
             pong: PeerPong::default(),
             notice: None,
-            is_older_inquiry: false,
         }
     }
 
@@ -310,9 +306,7 @@ impl PeerLink {
         match (self.side, self.stage, frame) {
             (Side::Accepted, Stage::Greeting, PeerFrame::Hello(hello)) => {
                 self.stage = Stage::Judging;
-                let survey = compat::survey_in(&hello);
-                self.is_older_inquiry = survey.is_some();
-                received.push(survey.map_or(Received::Hello(hello), Received::Survey));
+                received.push(Received::Hello(hello));
             }
             (Side::Dialed, Stage::Greeting, PeerFrame::Welcome(welcome)) => {
                 self.enter(now, Stage::Up);
@@ -392,9 +386,6 @@ impl PeerLink {
 
     /// Sends the reply; then the link ends.
     pub fn answer_survey(&mut self, now: Nanos, reply: &SurveyReply) {
-        if self.is_older_inquiry {
-            return self.refuse(now, compat::refusal(reply));
-        }
         self.close_with(now, |out| reply.encode(out).is_ok());
     }
 

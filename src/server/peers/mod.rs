@@ -18,7 +18,6 @@
 //! | `names` | Name resolution, members first |
 //! | `accepting` | The listener, and the reply to HELLO |
 //! | `places` | The limits on connections and memory, for members and for other nodes |
-//! | `compat` | The inquiry of 0.3.0 |
 //! | `clusters` | Keeps the nodes of different clusters apart |
 //! | `notices` | The frames by which a node learns of its removal |
 //! | `pulses` | The frames by which members compare their health |
@@ -59,7 +58,6 @@ macro_rules! log_once {
 mod accepting;
 mod callers;
 mod clusters;
-mod compat;
 mod deaths;
 mod dialing;
 mod link;
@@ -88,7 +86,7 @@ use beachdb_node::handshake::{self, Receiver, Remarks, Report};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
-use beachdb_proto::{FEATURE_NOTICES, Notice, Pulse, Survey, SurveyReply};
+use beachdb_proto::{Notice, Pulse, Survey, SurveyReply};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 use dialing::{Dial, Introduction, Peer, Purpose};
@@ -472,9 +470,7 @@ impl Peers {
             let known = standing.known(from.replica.node);
             socket.link.set_pong(PeerPong { blank, known, cluster_uid });
 
-            let needs_notice = known != from.replica.incarnation
-                && !from.blank
-                && from.features & FEATURE_NOTICES != 0;
+            let needs_notice = known != from.replica.incarnation && !from.blank;
             let notice =
                 if needs_notice { standing.notice_of_replacement(from.replica) } else { None };
             socket.link.set_notice(notice);
@@ -595,7 +591,7 @@ impl Peers {
                 Received::SurveyReply(reply),
                 Kind::Dialed { purpose: Purpose::Introduction(id), .. },
             ) => {
-                self.survey_answered(now, token, *id, reply);
+                self.end_survey(now, *id, reply);
             }
             (Received::Notice(notice), _) => self.take_notice(token, notice),
             (Received::Pulse(pulse), _) => self.take_pulse(token, pulse),

@@ -3,7 +3,7 @@
 use super::Peers;
 use super::dialing::Dial;
 use beachdb_base::NodeId;
-use beachdb_proto::peer::{FEATURE_REPORTS, Lane, ReportFrame};
+use beachdb_proto::peer::{Lane, ReportFrame};
 
 impl Peers {
     /// Whether [`Peers::take_reports`] has anything.
@@ -32,9 +32,8 @@ impl Peers {
 
     fn report_link(&self, node: NodeId) -> Option<usize> {
         let slot = self.peers.get(&node)?.slot(Lane::Raft);
-        let features = slot.replica.and(slot.facts.as_ref())?.features;
         match slot.dial {
-            Dial::Open(token) if features & FEATURE_REPORTS != 0 => Some(token),
+            Dial::Open(token) if slot.replica.is_some() && slot.facts.is_some() => Some(token),
             _ => None,
         }
     }

@@ -6,10 +6,7 @@ use beachdb_base::{ClusterUid, LogIndex, NodeId};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::peer::{self, PeerFrame, PeerMessage};
-use beachdb_proto::{
-    ClusterIdentity, FEATURE_DIGESTS, FEATURE_IDLE, FEATURE_NOTICES, FEATURE_ROOM, FEATURE_STRAIN,
-    FEATURE_TIMEOUTS, Notice, Pulse, Room, Strain,
-};
+use beachdb_proto::{ClusterIdentity, Notice, Pulse, Room, Strain};
 
 fn from_hex(rows: &str) -> Vec<u8> {
     let digits: String = rows.lines().collect();
@@ -17,9 +14,14 @@ fn from_hex(rows: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(byte).collect()
 }
 
+/// 0.5.0 checks these bits before it uses a feature.
+#[test]
+fn released_features_are_still_announced() {
+    assert_eq!(beachdb_node::FEATURES.trailing_ones(), 36);
+}
+
 #[test]
 fn released_notice_keeps_its_meaning() {
-    assert_eq!(FEATURE_NOTICES, 1 << 26);
     let frame = from_hex(include_str!("../../released/75d14072/notice.hex"));
     let notice = Notice::decode(&frame).expect("a notice");
     assert_eq!((notice.applied, notice.removed_at), (LogIndex(88), Some(LogIndex(86))));
@@ -33,7 +35,6 @@ fn released_notice_keeps_its_meaning() {
 
 #[test]
 fn released_pulse_keeps_its_digest_and_strain() {
-    assert_eq!((FEATURE_DIGESTS, FEATURE_STRAIN), (1 << 27, 1 << 28));
     let frame = from_hex(include_str!("../../released/75d14072/pulse.hex"));
     let pulse = Pulse::decode(&frame).expect("a pulse");
     let marks = pulse.digest.expect("a digest").marks;
@@ -47,7 +48,6 @@ fn released_pulse_keeps_its_digest_and_strain() {
 
 #[test]
 fn released_pulse_keeps_its_timeout_and_idle_flag() {
-    assert_eq!((FEATURE_TIMEOUTS, FEATURE_IDLE), (1 << 30, 1 << 31));
     let frame = from_hex(include_str!("../../released/0.5.0/pulse.hex"));
     let pulse = Pulse::decode(&frame).expect("a pulse");
     assert_eq!((pulse.election_timeout_ns, pulse.is_idle), (Some(1_000_000_000), true));
@@ -55,7 +55,6 @@ fn released_pulse_keeps_its_timeout_and_idle_flag() {
 
 #[test]
 fn released_pulse_keeps_its_room() {
-    assert_eq!(FEATURE_ROOM, 1 << 32);
     let frame = from_hex(include_str!("../../released/0.5.0/pulse-with-room.hex"));
     let pulse = Pulse::decode(&frame).expect("a pulse");
     assert_eq!(pulse.room, Some(Room { bytes: 0x6_0995_8e8c, wanted_bytes: 0 }));

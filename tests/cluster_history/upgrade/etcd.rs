@@ -1,6 +1,6 @@
-//! A rolling upgrade under etcd's Go client, from each release with etcd's API.
+//! A rolling upgrade under etcd's Go client.
 
-use super::{FIFTH, FOURTH, SECOND, SIXTH, THIRD, build, followers_first, restart};
+use super::{LAST, build, followers_first, restart};
 use crate::load::Stop;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
@@ -72,38 +72,10 @@ fn post(endpoint: &str, path: &str, token: &str, body: &str) -> Value {
 #[test]
 #[ignore = "it builds beachd of an earlier commit"]
 fn revisions_leases_passwords_and_watches_survive() {
-    upgrade_under_etcdctl(SECOND);
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit"]
-fn etcd_clients_survive_from_3e393a0() {
-    upgrade_under_etcdctl(THIRD);
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit"]
-fn etcd_clients_survive_from_26fc368b() {
-    upgrade_under_etcdctl(FOURTH);
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit"]
-fn etcd_clients_survive_from_75d14072() {
-    upgrade_under_etcdctl(FIFTH);
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit"]
-fn etcd_clients_survive_from_8cbce7e3() {
-    upgrade_under_etcdctl(SIXTH);
-}
-
-fn upgrade_under_etcdctl(commit: &str) {
     if !has_program("etcdctl", "etcd-client") || !has_program("curl", "curl") {
         return;
     }
-    let Some(old) = or_skip(build(commit)) else { return };
+    let Some(old) = or_skip(build(LAST)) else { return };
     let mut cluster = Cluster::prepared(3);
     cluster.be_patient();
     cluster.nodes.iter_mut().for_each(|node| node.program = Some(old.clone()));
@@ -150,9 +122,6 @@ fn upgrade_under_etcdctl(commit: &str) {
         assert!(has_seen(&value), "the watch has missed {value}");
         assert_eq!(etcdctl.get("load", revision), value);
     }
-    let has_dot = |token: &Value| token.as_str().expect("a token").contains('.');
-    assert_eq!(has_dot(&old_token), commit != SECOND, "only 70f3bfb has the older kind of token");
-    assert!(has_dot(&log_in()));
     let read = post(&endpoint, "kv/range", old_token.as_str().unwrap(), r#"{"key": "bG9hZA=="}"#);
     assert_eq!(read["count"], "1", "the token of the old version: {read}");
     etcdctl.run(&[LOGIN, "lease", "keep-alive", "--once", lease]).unwrap();

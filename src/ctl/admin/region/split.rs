@@ -127,8 +127,6 @@ fn check(session: &Session, look: &Look, key: &[u8]) -> Result<Written, Failure>
     }
     let ask = |node: u64| {
         let mut client = session.connect(look.survey.endpoint(node))?;
-        // This refusal names a node with an older version more clearly.
-        client.regions().map_err(|error| Failure::Failed(format!("node {node}: {error}")))?;
         match client.change_regions(RegionRequest::CheckSplit(key)) {
             Err(error) if error.code() == Some(ErrorCode::DeadlineExceeded) => {
                 eprintln!(

@@ -29,7 +29,7 @@ use crate::requests::Requests;
 use crate::requests::context::Context;
 use crate::{OutgoingPulse, TcpQuality};
 use beachdb_base::{Nanos, NodeId, ReplicaId, Term};
-use beachdb_proto::{FEATURE_PULSES, Pulse, Room, Strain};
+use beachdb_proto::{Pulse, Room, Strain};
 use beachdb_raft::Event;
 use contact::{Contact, ContactStatus};
 use fault::Fault;
@@ -283,8 +283,6 @@ impl Health {
 
     fn hears_majority(&self, cx: &Context) -> bool {
         let silent_ns = of_majority(cx, |voter| match self.contacts.get(&voter) {
-            // An older version sends no pulses, so its link counts instead.
-            _ if cx.replica.peers().has_feature(voter, FEATURE_PULSES) == Some(false) => 0,
             Some(contact) => contact.silent_ns(cx.now),
             None => 0,
         });
@@ -363,8 +361,7 @@ impl Health {
         })
     }
 
-    /// A follower that serves, and is clearly better than a node with this fault. An older version
-    /// reports no strain, and is assumed to have none.
+    /// A follower that serves, and is clearly better than a node with this fault.
     fn better_node(&self, cx: &Context, fault: Fault) -> Option<NodeId> {
         let is_better =
             |it: &Pulse| it.serves && fault.is_worse_than(it.strain.unwrap_or_default());

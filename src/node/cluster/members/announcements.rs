@@ -5,7 +5,6 @@
 
 use crate::requests::context::Context;
 use crate::requests::writes::forwarding;
-use crate::types::FEATURE_ROSTER;
 use beachdb_base::ReplicaId;
 use beachdb_base::access::{AccessEntry, RosterChange, RosterStep};
 use beachdb_base::batch::{BatchRef, Op};
@@ -74,9 +73,6 @@ impl Announcements {
             }
             return Vec::new();
         }
-        if cx.replica.lacks(FEATURE_ROSTER).is_some() {
-            return Vec::new();
-        }
         changes.extend(requested);
         changes
     }
@@ -90,13 +86,11 @@ impl Announcements {
             steps.push(RosterStep::Name(name.clone()));
         }
 
-        // The entry would prevent a downgrade to 0.1.0, so it waits until revisions prevent it too.
         let address = &cx.replica.config().peer_address;
         let own = cx.replica.raft().membership().replica(member);
         if own.is_some_and(|own| rows.roster().peer_address(own) != address)
             && RosterChange::is_valid_name(address)
             && !cx.replica.config().keeps_address
-            && rows.numbers_keys_only()
         {
             steps.push(RosterStep::Address(address.clone()));
         }

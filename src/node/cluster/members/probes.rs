@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 /// The pause after a probe has reached a member, because it interrupts that member's link.
 const MEMBER_PAUSE_NS: u64 = 30_000_000_000;
-/// A node gets its planned number offered this often. An older version never adopts it.
+/// A node gets its planned number offered this often.
 const MAX_OFFERS: u64 = 4;
 
 /// What follows a successful probe.

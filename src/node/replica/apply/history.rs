@@ -44,8 +44,6 @@ use super::history_budget::{Budget, CROWDED_MEASURE_EVERY_NS};
 use super::history_cuts::{CutReason, CutStatus, Cuts};
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
-use crate::replica::raft::peers::Peers;
-use crate::types::FEATURE_HISTORY;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{AUTO_HISTORY_NS, DEFAULT_HISTORY_NS, MAX_RANGE_DELETES};
 use beachdb_base::{Nanos, SequenceNumber};
@@ -203,13 +201,7 @@ impl History {
 
     /// Returns the floor that this node is to propose now. If Raft refuses it, it is due again
     /// later.
-    pub fn due_floor(
-        &mut self,
-        core: &mut Core,
-        space: &Space,
-        peers: &Peers,
-        now: Nanos,
-    ) -> Option<WriteBatch> {
+    pub fn due_floor(&mut self, core: &mut Core, space: &Space, now: Nanos) -> Option<WriteBatch> {
         self.checked = self.changed;
         let is_auto = core.config.history_ns == AUTO_HISTORY_NS;
         let keep_ns = kept_ns(core);
@@ -252,7 +244,7 @@ impl History {
             }
             Some(_) => aged,
         };
-        let next = next.filter(|_| peers.lacks(core, FEATURE_HISTORY).is_none())?;
+        let next = next?;
         self.next_try = now.plus(pause_ns);
 
         // An automatic history also keeps older versions while they fit in its budget.

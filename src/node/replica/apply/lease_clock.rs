@@ -70,8 +70,7 @@ pub(crate) enum Urgency {
 }
 
 impl Urgency {
-    /// A follower sends the urgency in place of the time of the entry that it requests. It never
-    /// sends 1, because a leader of version 0.4.0 would then pause even if that costs a lease.
+    /// A follower sends the urgency in place of the time of the entry that it requests.
     pub const fn to_time(self) -> u64 {
         match self {
             Self::Urgent => 0,
@@ -80,7 +79,7 @@ impl Urgency {
     }
 
     pub const fn from_time(time: u64) -> Self {
-        if matches!(time, 1 | 2) { Self::MayWait } else { Self::Urgent }
+        if time == 2 { Self::MayWait } else { Self::Urgent }
     }
 }
 

@@ -415,3 +415,21 @@ fn import_outweighs_a_token_only_with_the_same_source_and_list() {
         assert!(is_accepted || verdict.report.is_none(), "{hello:?}");
     }
 }
+
+#[test]
+fn node_before_0_5_0_is_refused_but_its_claim_counts() {
+    let (me, node) = receiver(Founding, false);
+    let claim = call(THEIRS, 1, Call::Claim);
+    let of_0_5_0 =
+        PeerHello { features: claim.features & !crate::types::RULE_FEATURES, ..claim.clone() };
+    let accepted = judge(&me, &node, &of_0_5_0);
+    assert!(accepted.answer.is_ok() && matches!(accepted.report, Some(Report::Claimed { .. })));
+
+    for bit in 0..=32 {
+        let older = PeerHello { features: of_0_5_0.features & !(1 << bit), ..claim.clone() };
+        let Verdict { report, answer } = judge(&me, &node, &older);
+        let refusal = answer.unwrap_err();
+        assert_eq!((report, refusal.code), (accepted.report, ErrorCode::BadVersion), "bit {bit}");
+        assert!(refusal.message.contains("node 2 runs a version before 0.5.0"), "{refusal}");
+    }
+}

@@ -13,7 +13,6 @@ use beachdb_raft::{LogStore, LogView};
 use beachdb_raft_log::RaftLog;
 use fetch::Durable;
 use outbox::{Outbox, PeerCounters};
-use peers::Peers;
 use quorum_path::QuorumPath;
 
 pub mod fetch;
@@ -74,13 +73,10 @@ impl RaftIo {
         &mut self,
         core: &Core,
         step: &mut Step<'_>,
-        peers: &Peers,
         mut message: Message,
         after: Option<IoId>,
     ) {
-        if let Body::AppendReply(reply) = &mut message.body
-            && peers.knows_pressure(message.to)
-        {
+        if let Body::AppendReply(reply) = &mut message.body {
             reply.pressure = core.machine.pressure().to_byte();
         }
         // A pre-vote carries a term that this node does not have yet.

@@ -1,10 +1,7 @@
 //! [`Peers`]: what this node knows of the other nodes: their addresses and their features.
 
 use crate::replica::core::Core;
-use crate::types::{
-    FEATURE_DENSE_TABLES, FEATURE_NEW_HISTORY, FEATURE_PRESSURE, FEATURE_PROPOSE,
-    FEATURE_REVISIONS, FEATURE_SESSIONS, FEATURE_TIMELINE, PeerFacts, RULE_FEATURES,
-};
+use crate::types::{PeerFacts, RULE_FEATURES};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{Member, Membership, Nanos, NodeId, ReplicaId};
@@ -14,10 +11,6 @@ use std::collections::BTreeMap;
 
 /// The retry delay for a client that found no leader: about the duration of an election.
 pub(crate) const NO_LEADER_RETRY_MS: u32 = 100;
-
-/// The first entry of a new cluster uses one of these features. Every release that has one of them
-/// also has all earlier features that a running cluster can begin to use.
-const FOUNDING_FEATURES: u64 = FEATURE_REVISIONS | FEATURE_NEW_HISTORY;
 
 /// Why a feature cannot be used. The last one is the strongest reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,6 +30,9 @@ pub(crate) struct Peers {
     features: BTreeMap<ReplicaId, u64>,
     /// When this process has formed the cluster with them.
     formed_at: Option<Nanos>,
+    /// Makes a new cluster begin as one of an earlier release did.
+    #[cfg(test)]
+    pub old_first_entry: Option<fn() -> WriteBatch>,
 }
 
 impl Peers {
@@ -81,25 +77,9 @@ impl Peers {
         self.formed_at = Some(now);
     }
 
-    pub const fn has_formed(&self) -> bool {
-        self.formed_at.is_some()
-    }
-
-    /// Whether a replica knows the pressure in the reply to APPEND.
-    pub fn knows_pressure(&self, replica: ReplicaId) -> bool {
-        self.features.get(&replica).is_some_and(|bits| bits & FEATURE_PRESSURE != 0)
-    }
-
-    /// Whether a replica knows PROPOSE; `None`: it is not linked. The process that is linked next
-    /// may run another version.
-    pub fn knows_proposals(&self, replica: ReplicaId) -> Option<bool> {
-        self.has_feature(replica, FEATURE_PROPOSE)
-    }
-
-    /// Whether a node has a feature; `None` without a link to it.
-    pub fn has_feature(&self, replica: ReplicaId, feature: u64) -> Option<bool> {
-        let facts = self.linked.get(&replica.node).filter(|facts| facts.replica == replica);
-        facts.map(|facts| facts.features & feature != 0)
+    /// Whether this node has a link to a replica now.
+    pub fn is_linked(&self, replica: ReplicaId) -> bool {
+        self.linked.get(&replica.node).is_some_and(|facts| facts.replica == replica)
     }
 
     /// Whether every other member is linked, and stays loyal to this leader for the whole read
@@ -118,21 +98,14 @@ impl Peers {
     /// The first entry of a new cluster. A member that this node has not met does not prevent a
     /// creation or its rules, because it may never return.
     pub fn first_entry(&self, core: &Core) -> fn() -> WriteBatch {
-        if !matches!(self.lacks(core, RULE_FEATURES), Some(Lack::Feature(_))) {
-            return || WriteBatch::creation_with_rules(RULE_FEATURES);
+        #[cfg(test)]
+        if let Some(entry) = self.old_first_entry {
+            return entry;
         }
-        match self.lacks(core, FEATURE_REVISIONS) {
-            Some(Lack::Feature(_)) => WriteBatch::no_op,
-            _ if self.lacks(core, FEATURE_TIMELINE).is_some() => WriteBatch::creation,
-            _ => WriteBatch::creation_with_timeline,
+        match self.lacks(core, RULE_FEATURES) {
+            Some(Lack::Feature(_)) => WriteBatch::creation_with_timeline,
+            _ => || WriteBatch::creation_with_rules(RULE_FEATURES),
         }
-    }
-
-    /// Whether new sstables may be dense. Any sstable can become part of a snapshot, so every
-    /// member must be able to read it. An older release opens sstables only when it reads them, so
-    /// the data must also have a feature that prevents its start.
-    pub fn allow_dense_tables(&self, core: &Core) -> bool {
-        core.replicated.numbers_keys_only() && self.lacks(core, FEATURE_DENSE_TABLES).is_none()
     }
 
     /// Why the log cannot have entries that need this feature yet. *Every* member must be able to
@@ -141,21 +114,14 @@ impl Peers {
     /// not added. So the feature is not checked again, even if a member is down when the leader
     /// restarts.
     pub fn lacks(&self, core: &Core, feature: u64) -> Option<Lack> {
-        let is_used = match feature {
-            FEATURE_SESSIONS => core.replicated.session_stats().open > 0,
-            _ => core.replicated.features() & feature == feature,
-        };
-        if is_used {
+        if core.replicated.features() & feature == feature {
             return None;
         }
         let members = core.raft.membership().members().map(|member| member.replica);
         let others = members.filter(|replica| *replica != core.id());
-        let is_implied =
-            feature <= FEATURE_NEW_HISTORY && core.replicated.features() & FOUNDING_FEATURES != 0;
         let lack = others.map(|replica| match self.features.get(&replica) {
             Some(features) if features & feature == feature => None,
             Some(_) => Some(Lack::Feature(replica)),
-            None if is_implied => None,
             None => Some(Lack::Unknown(replica)),
         });
         lack.flatten().max()

@@ -358,11 +358,6 @@ impl Users {
         self.tokens.has_many()
     }
 
-    /// The fast verifier that a slow one has replaced, while sealed tokens may still need it.
-    pub fn replaced_verifier(&self, name: &str) -> Option<Verifier> {
-        self.tokens.replaced(name)
-    }
-
     /// The user with this name and token. A wrong name takes as long as a wrong token.
     pub fn log_in(&self, name: &str, token: &[u8]) -> Option<&Known> {
         let fits = self.verifier(name).fits(token);

@@ -16,9 +16,9 @@ use crate::replica::rows::leases::{Lease, LeaseRefusal};
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access::Caller;
 use crate::requests::context::Context;
-use crate::types::{FEATURE_LEASE_IDS, FEATURE_LEASES, FEATURE_REVISIONS, RULE_FEATURES};
+use crate::types::RULE_FEATURES;
 use beachdb_base::LeaseId;
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{self, ID_BASES, LeaseChange};
 use beachdb_base::txn::Txn;
@@ -51,8 +51,8 @@ pub(super) fn grant(
 
     let ttl_ms = ttl_ms.max(shortest_ttl_ms(cx.replica.config()));
     let owner = cx.user_of(who).map(|user| user.name.clone());
-    Ok(match id_base(cx) {
-        Some(base) if id == LeaseId::ZERO => lease::grant_with_base(base, ttl_ms, owner.as_deref()),
+    Ok(match id {
+        LeaseId::ZERO => lease::grant_with_base(id_base(cx), ttl_ms, owner.as_deref()),
         _ => WriteBatch::lease(&LeaseChange::Grant { id, ttl_ms, owner }),
     })
 }
@@ -64,23 +64,9 @@ pub(super) fn revoke(cx: &Context, who: Caller, id: LeaseId) -> WriteBatch {
 
 /// The base of the ids that this cluster chooses. It follows from the cluster's random uid, so a
 /// restored or recovered cluster and each region have their own.
-///
-/// A base prevents a downgrade. A cluster whose leases have had ids without a base therefore keeps
-/// such ids until it uses revisions, which prevent a downgrade too.
-fn id_base(cx: &Context) -> Option<u64> {
-    let used = cx.replica.rows().features();
-    let has_base = used & (FEATURE_LEASE_IDS | FEATURE_REVISIONS) != 0
-        || used & FEATURE_LEASES == 0 && cx.replica.lacks(FEATURE_LEASE_IDS).is_none();
+fn id_base(cx: &Context) -> u64 {
     let random = key_hash(&cx.replica.cluster_uid().0.to_be_bytes());
-    has_base.then(|| ID_BASES.start() + random % (ID_BASES.end() - ID_BASES.start()))
-}
-
-/// Refuses a grant whose base a member could not apply. Every version with revisions knows bases.
-pub(crate) fn check_id_base(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), Refusal> {
-    if lease::id_base(batch).is_none() || cx.replica.rows().features() & FEATURE_REVISIONS != 0 {
-        return Ok(());
-    }
-    cx.check_feature("random lease ids", FEATURE_LEASE_IDS)
+    ID_BASES.start() + random % (ID_BASES.end() - ID_BASES.start())
 }
 
 /// Refuses a request that names the lease of another user. A lease that this node does not know

@@ -22,7 +22,6 @@
 //!   there.
 
 use super::{check_owners, lease_info};
-use crate::FEATURE_LEASES;
 use crate::replica::apply::Applied;
 use crate::replica::apply::lease_clock::{RENEWAL_PAUSE_NS, Urgency};
 use crate::requests::admission::{Arrival, Ticket};
@@ -180,10 +179,6 @@ impl Rounds {
             cx.replica.take_renewals(cx.now, &renewals, Urgency::MayWait);
             return Err(cx.refuse_no_space(Effect::None, reason));
         }
-        cx.check_feature("leases", FEATURE_LEASES).map_err(|mut refused| {
-            refused.error.effect = Effect::None;
-            refused
-        })?;
         let ticket = cx.admission.admit(cx.now, arrival)?;
         let has_short_deadline = ticket.deadline.since(cx.now) < 3 * RENEWAL_PAUSE_NS;
         let urgency = if has_short_deadline { Urgency::Urgent } else { Urgency::MayWait };

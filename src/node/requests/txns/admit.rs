@@ -6,10 +6,8 @@ use crate::requests::context::Context;
 use crate::requests::leases;
 use crate::requests::reads::{ReadWork, Reads};
 use crate::requests::writes::{Writes, invalid};
-use crate::types::FEATURE_LARGE_TXNS;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_TXN_READS};
-use beachdb_base::txn::TxnRef;
 use beachdb_proto::{Effect, ErrorCode};
 use beachdb_proto::{Refusal, TxnCommand};
 
@@ -47,24 +45,16 @@ pub(crate) fn admit(
         return Err(Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message));
     }
 
-    // Until all members support large transactions, the entry has the limits of a plain one.
-    let is_demoted = is_large && cx.replica.lacks(FEATURE_LARGE_TXNS).is_some();
-    if is_demoted {
-        let outline = txn.outline.clone().without_reads();
-        TxnRef { outline, values: txn.values.clone() }.check(false, max_ops).map_err(invalid)?;
-    }
-
     // The log entry has no reads. If the client's batch has none either, it is the entry.
     let lease_user = leases::user_to_check(cx, arrival, &txn.outline);
     let mut encoded;
     let (entry, txn) = match batch {
-        Some(batch) if read_ops == 0 && !is_demoted && lease_user.is_none() => {
+        Some(batch) if read_ops == 0 && lease_user.is_none() => {
             (batch, DecodedTxn::within(&batch, txn))
         }
         _ => {
             let mut places = Vec::new();
-            encoded = WriteBatch::txn_entry(&txn, is_large && !is_demoted, &mut places)
-                .map_err(invalid)?;
+            encoded = WriteBatch::txn_entry(&txn, is_large, &mut places).map_err(invalid)?;
             if let Some(batch) = batch.filter(|batch| batch.client_id() != 0) {
                 encoded.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
             }

@@ -36,7 +36,6 @@
 //!   that has waited. Such a watch gets a [reply without changes](report_progress) first.
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
-use crate::FEATURE_HISTORY;
 use crate::replica::Phase;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{Lookup, ReadFault};
@@ -223,7 +222,6 @@ impl Watches {
             if !may_begin_history(cx) {
                 return Err(cx.no_leader(arrival.opcode));
             }
-            cx.check_feature("watches", FEATURE_HISTORY)?;
             cx.replica.await_history();
         }
         let wait_ns = u64::from(wait_ms).min(MAX_DEADLINE_MS) * 1_000_000;

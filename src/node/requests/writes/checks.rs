@@ -3,22 +3,15 @@
 
 use super::proposals::Load;
 use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
+use crate::NodeConfig;
 use crate::replica::disk::space::{LARGE_WRITE_BYTES, is_put};
-use crate::replica::rows::users::features_of;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::rooms::Shortage;
-use crate::types::{
-    FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER,
-    FEATURE_UNICODE_NAMES, RULE_FEATURES,
-};
-use crate::{
-    FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
-    FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
-};
+use crate::types::RULE_FEATURES;
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
@@ -56,25 +49,14 @@ pub(super) fn check(
     check_room_of_majority(cx, batch, txn, ahead)?;
     barrier::check_write(cx, batch.as_bytes())?;
     backlog.throttle.check(cx, arrival, batch.as_bytes().len(), backlog.turn_bytes)?;
-    if let Some(txn) = txn {
-        cx.check_feature("transactions", FEATURE_TXNS)?;
-        // The first transaction begins the history.
-        cx.check_feature("transactions", FEATURE_HISTORY)?;
-        if batch.is_large_txn() {
-            cx.check_feature("large transactions", FEATURE_LARGE_TXNS)?;
-        }
+    if txn.is_some() {
         if batch.lease_user().is_some() {
             cx.check_feature("checks of leases without an owner", RULE_FEATURES)?;
         }
-        return if txn.uses_leases() { cx.check_feature("leases", FEATURE_LEASES) } else { Ok(()) };
+        return Ok(());
     }
     match batch.internal() {
-        None => {
-            if batch.has_conditions() {
-                cx.check_feature("conditions", FEATURE_CONDITIONS)?;
-            }
-            check_range_deletes(cx, backlog.forwarded, batch)
-        }
+        None => check_range_deletes(cx, backlog.forwarded, batch),
         Some(Op::Register) => check_new_session(cx, Registrant::Connection(arrival.origin.conn)),
         Some(Op::Access(change)) => match AccessEntry::decode(change.0) {
             Ok(AccessEntry::Change(AccessChange::Session(user))) => {
@@ -82,31 +64,14 @@ pub(super) fn check(
             }
             // The encoder checks no limits, and an invalid entry would stop every member.
             Err(error) => Err(super::commands::invalid_change(&error)),
-            Ok(change) => {
-                cx.check_feature("users", FEATURE_USERS)?;
-                let needed = features_of(&change);
-                [
-                    ("login tokens", FEATURE_LOGIN_TOKENS),
-                    ("roles and alarms", FEATURE_ROLES),
-                    ("bcrypt passwords", FEATURE_BCRYPT),
-                    ("names with spaces or non-ASCII characters", FEATURE_UNICODE_NAMES),
-                    ("planned members and changes of addresses", FEATURE_ROSTER),
-                ]
-                .into_iter()
-                .filter(|(_, feature)| needed & feature != 0)
-                .try_for_each(|(what, feature)| cx.check_feature(what, feature))
-            }
+            Ok(_) => Ok(()),
         },
-        Some(Op::Lease(_)) => {
-            if let Some(LeaseChange::Grant { owner, .. }) = batch.lease() {
-                check_lease_share(cx, backlog.forwarded, owner.as_deref())?;
+        Some(Op::Lease(_)) => match batch.lease() {
+            Some(LeaseChange::Grant { owner, .. }) => {
+                check_lease_share(cx, backlog.forwarded, owner.as_deref())
             }
-            crate::requests::leases::check_id_base(cx, batch)?;
-            cx.check_feature("leases", FEATURE_LEASES)
-        }
-        Some(Op::Floor(_)) => cx.check_feature("histories", FEATURE_HISTORY),
-        Some(Op::Keys(_)) => cx.check_feature("regions", FEATURE_REGIONS),
-        // Raft makes the other entries.
+            _ => Ok(()),
+        },
         Some(_) => Ok(()),
     }
 }
@@ -125,7 +90,6 @@ pub(super) fn count(cx: &mut Context, conn: u64, batch: &BatchRef<'_>) {
 }
 
 fn check_new_session(cx: &mut Context, who: Registrant<'_>) -> Result<(), Refusal> {
-    cx.check_feature("sessions", FEATURE_SESSIONS)?;
     cx.admission.session_pace.check(cx.now, who).map_err(|wait_ns| {
         let message = "too many sessions were registered recently; use one session for many writes";
         cx.admission.busy(Effect::NotApplied, BusyReason::Turn, whole_ms(wait_ns), message)
@@ -223,7 +187,6 @@ fn check_range_deletes(
     if !batch.has_range_deletes() {
         return Ok(());
     }
-    cx.check_feature("range deletes", FEATURE_RANGE_DELETES)?;
     let live = cx.replica.machine().range_deletes()
         + cx.admission.range_deletes()
         + forwarded.range_deletes;

@@ -109,6 +109,7 @@ impl Tokens {
         self.has_many
     }
 
+    #[cfg(test)]
     pub fn replaced(&self, user: &str) -> Option<Verifier> {
         self.replaced.get(user).map(|(fast, _)| *fast)
     }

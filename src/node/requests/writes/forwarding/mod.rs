@@ -27,6 +27,7 @@
 
 use super::turn::Turn;
 use super::{Pending, answer_write, expired_after_propose};
+use crate::NodeConfig;
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::requests::admission::access;
@@ -34,7 +35,6 @@ use crate::requests::admission::{Admission, Ticket};
 use crate::requests::context::Context;
 use crate::requests::leadership::{self, Path};
 use crate::requests::txns::AppliedTxn;
-use crate::{FEATURE_ROLES, NodeConfig};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, kind};
 use beachdb_base::trace::Stage;
@@ -54,7 +54,6 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::proposals::run::{FOLLOWS, MAX_IN_FLIGHT};
 use super::window::Window;
-use crate::types::FEATURE_PIPELINE;
 
 mod sent;
 
@@ -296,8 +295,8 @@ impl Forwarding {
             return Some((leader, at));
         }
 
-        let pipelines = cx.replica.peers().has_feature(leader, FEATURE_PIPELINE) == Some(true);
-        if !pipelines || self.sent.len() == MAX_IN_FLIGHT || self.term != cx.replica.raft().term() {
+        let is_linked = cx.replica.peers().is_linked(leader);
+        if !is_linked || self.sent.len() == MAX_IN_FLIGHT || self.term != cx.replica.raft().term() {
             return None;
         }
         Some((leader, at.max(self.sent_at.plus(cx.replica.config().raft.pipeline_pause_ns()))))
@@ -310,9 +309,8 @@ impl Forwarding {
     }
 
     fn refuse_waiting(&mut self, cx: &mut Context) {
-        let is_silent = |leader: &ReplicaId| {
-            !self.sent.is_empty() || cx.replica.peers().knows_proposals(*leader).is_none()
-        };
+        let is_silent =
+            |leader: &ReplicaId| !self.sent.is_empty() || !cx.replica.peers().is_linked(*leader);
         let silent = cx.replica.raft().leader().filter(is_silent);
         for ticket in self.take_waiting() {
             let refused = match cx.replica.phase() {
@@ -426,7 +424,7 @@ impl Forwarding {
         let now = cx.now;
         for sent in self.sent.iter_mut().take_while(|sent| sent.ask_at <= now) {
             sent.ask_at = ask_at(cx.replica.config(), now);
-            if cx.replica.peers().knows_proposals(sent.leader) == Some(true) {
+            if cx.replica.peers().is_linked(sent.leader) {
                 send(cx, (sent.leader, self.term), (self.last.0, sent.number), Vec::new());
             }
         }
@@ -521,15 +519,11 @@ impl Forwarding {
 /// The opcode that decides whether a write is forwarded. Most commands of an admin are not, but
 /// etcd's clients send history floors and changes of users to any node.
 pub(super) fn forwarded_as(cx: &Context, opcode: Opcode, batch: &[u8]) -> Opcode {
-    let leader_has = |feature| {
-        let leader = cx.replica.raft().leader();
-        leader.is_some_and(|leader| cx.replica.peers().has_feature(leader, feature) == Some(true))
-    };
+    let reaches_leader =
+        || cx.replica.raft().leader().is_some_and(|it| cx.replica.peers().is_linked(it));
     match batch.get(BATCH_HEADER_BYTES) {
         Some(&kind::FLOOR) => Opcode::Write,
-        Some(&kind::ACCESS) if opcode == Opcode::Admin && leader_has(FEATURE_ROLES) => {
-            Opcode::Write
-        }
+        Some(&kind::ACCESS) if opcode == Opcode::Admin && reaches_leader() => Opcode::Write,
         _ => opcode,
     }
 }

@@ -24,6 +24,7 @@
 use super::checks::{self, Backlog, whole_ms};
 use super::throttle::Throttle;
 use super::unshare_if_sparse;
+use crate::Origin;
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
 use crate::replica::apply::decoded::DecodedTxn;
@@ -33,7 +34,6 @@ use crate::replica::step::Placement;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
-use crate::{FEATURE_HISTORY, FEATURE_LEASES, Origin};
 use beachdb_base::access::{AccessEntry, changes_users};
 use beachdb_base::batch::{BatchError, BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
@@ -251,13 +251,11 @@ impl Proposals {
         }
         for batch in proposal.batches.iter().filter_map(|payload| BatchRef::parse(payload).ok()) {
             if let Some(Op::Floor(_)) = batch.internal() {
-                if cx.replica.lacks(FEATURE_HISTORY).is_none() {
-                    cx.replica.await_history();
-                }
+                cx.replica.await_history();
             } else if let Some(LeaseChange::Clock { now_ms, renewals }) = batch.lease() {
                 let is_unknown = cx.replica.requires_login()
                     && self.grants.after(proposal.applied, renewals.ids.clone()).is_some();
-                if !is_unknown && cx.replica.lacks(FEATURE_LEASES).is_none() {
+                if !is_unknown {
                     cx.replica.take_renewals(cx.now, &renewals, Urgency::from_time(now_ms));
                 }
             }
