@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""surface.py: checks that the flags, JSON fields, HTTP routes, metrics, and Rust API of the releases still exist.
+"""surface.py: checks that the flags, JSON fields, HTTP routes, metrics, and Rust API of the last release still exist.
 
     bash .ci/run release surface                 builds the workspace, and runs the check
     python3 scripts/surface.py check [DIR]       DIR has the programs; default: target/release
@@ -50,6 +50,13 @@ def observe(programs: Path, routes: Surface, work: Path) -> dict[str, Surface]:
     return {"flags": surface_flags.list_flags(programs), "json": fields, "routes": routes, "metrics": metrics}
 
 
+def read_manual(sources: Path) -> str:
+    """The pages, examples, and front pages that show the Rust API."""
+    pages = [sources / "README.md", *sources.glob("docs/*.md"), *sources.glob("examples/*.rs")]
+    lines = [line for crate in ("client", "engine", "server") for line in (sources / "src" / crate / "lib.rs").read_text().splitlines()]
+    return "\n".join([page.read_text() for page in pages] + [line for line in lines if line.startswith("//!")])
+
+
 def record(commit: str, work: Path) -> None:
     sources = TARGET / "surface" / commit
     sources.mkdir(parents=True, exist_ok=True)
@@ -60,7 +67,8 @@ def record(commit: str, work: Path) -> None:
     surfaces = observe(sources / "target/debug", surface_http.list_routes(sources), work)
 
     (RELEASED / commit).mkdir(exist_ok=True)
-    (RELEASED / commit / "rust.txt").write_text(surface_rust.to_text(surface_rust.list_documented_facts(crates)))
+    api = surface_rust.promised(surface_rust.list_documented_facts(crates), read_manual(sources))
+    (RELEASED / commit / "rust.txt").write_text(surface_rust.to_text(api))
     for kind, surface in surfaces.items():
         lines = [f"{group}\t{' '.join(sorted(names))}\n" for group, names in sorted(surface.items()) if names]
         (RELEASED / commit / f"{kind}.txt").write_text("".join(lines))

@@ -1,15 +1,15 @@
-"""The public Rust API of the published crates, as facts that programs may rely on. A compatible change keeps every fact.
+"""The Rust API that the manual promises, as facts that programs may rely on. A compatible change keeps every fact.
 
     enum beachdb_base::Example
         fn parse(&str) -> Option<Self>
         impl Clone
         variant Io.0: io::Error
-        variants are only: Closed Io          absent with #[non_exhaustive]; fields and required trait items have such a list too
 
-A type has one name in all facts: the public path under which the release recorded it. A type can therefore move, if `pub use` keeps its paths.
+A new field or variant is no break. A type has one name in all facts: the public path under which the release recorded it. A type can therefore move, if `pub use` keeps its paths.
 """
 
 import collections
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -17,22 +17,18 @@ from .rust_signatures import Printer
 from .rustdoc import Crates, Json, Ref, variant_of
 
 Surface = dict[str, set[str]]
-ONLY = " are only:"
 TYPES = ("struct", "enum", "trait")
-# Only the tests use the list of planted bugs, and it grows with them. Its variants may be added at any position.
-GROWING_ENUMS = {"beachdb_base::planted::Bug"}
+# The exports of these modules are promised, with all their members.
+FRONT_MODULES = re.compile(r"mod (beachdb_client(::(?!base)\w+)?|beachdb_engine::db)")
+FRONT_TYPES = {"beachdb_server::Server", "beachdb_server::ServerConfig", "beachdb_server::EmbeddedError"}
+# These modules must keep their paths to the promised types.
+SPELLINGS = re.compile(r"mod beachdb(_engine|_server|::(client|engine|server|base::batch|proto)|_client::base::change)")
+ROOT_PATHS = {"mod beachdb::base::batch": "WriteBatch", "mod beachdb::proto": "ErrorCode", "mod beachdb_client::base::change": "ChangeKind"}
+PATH = re.compile(r"beachdb_\w+(?:::\w+)+")
 # Stable Rust cannot name these traits.
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
 # Names in the standard library that several of its modules define.
 AMBIGUOUS = {"Error", "IntoIter", "Iter", "Drain", "Ordering", "Range", "Result", "SocketAddr", "Weak", "Write"}
-
-
-def is_exhaustive(item: Json) -> bool:
-    return "non_exhaustive" not in item["attrs"]
-
-
-def only(what: str, names: list[str]) -> str:
-    return " ".join([what + ONLY, *sorted(names)])
 
 
 class Api:
@@ -112,45 +108,24 @@ class Api:
         if kind == "struct":
             yield from self.fields(printer, "Self", item)
         elif kind == "enum":
-            yield from self.variants(printer, item, self.names[ref] in GROWING_ENUMS)
+            yield from self.variants(printer, item)
         else:
             yield from self.trait(self.printer(ref), inner)
         for block in self.items(printer, inner["implementations" if kind == "trait" else "impls"]):
             yield from self.implementation(ref, block["inner"]["impl"])
 
     def fields(self, printer: Printer, owner: str, item: Json) -> Iterator[str]:
-        """The facts of a struct or a variant. If all fields are public, programs can construct it and match it without `..`."""
+        """The facts of a struct or a variant."""
         contents = variant_of(variant_of(item["inner"])[1]["kind"])[1]
         if contents is None:
-            shape, numbers, has_private = "", [], False
-        elif isinstance(contents, list):
-            shape, numbers, has_private = "(..)", contents, None in contents
-        else:
-            shape, numbers, has_private = " {..}", contents["fields"], contents["has_stripped_fields"]
-
-        fields = self.items(printer, numbers)
-        yield from (f"{owner}.{field['name']}: {printer.type(field['inner']['struct_field'])}" for field in fields)
-        if is_exhaustive(item) and not has_private:
-            yield only(f"{owner}{shape} fields", [field["name"] for field in fields]) if shape else f"{owner} is a unit"
-        elif "variant" in item["inner"]:
-            yield f"{owner} is not exhaustive"
-
-    def variants(self, printer: Printer, item: Json, may_grow: bool) -> Iterator[str]:
-        variants = self.items(printer, item["inner"]["enum"]["variants"])
-        for variant in variants:
-            yield from self.fields(printer, f"variant {variant['name']}", variant)
-        if may_grow:
+            yield f"{owner} is a unit"
             return
-        if is_exhaustive(item):
-            yield only("variants", [variant["name"] for variant in variants])
+        for field in self.items(printer, contents if isinstance(contents, list) else contents["fields"]):
+            yield f"{owner}.{field['name']}: {printer.type(field['inner']['struct_field'])}"
 
-        # Programs can cast an enum without fields to a number.
-        if all(variant["inner"]["variant"]["kind"] == "plain" for variant in variants):
-            number = -1
-            for variant in variants:
-                explicit = variant["inner"]["variant"]["discriminant"]
-                number = int(explicit["value"]) if explicit else number + 1
-                yield f"variant {variant['name']} = {number}"
+    def variants(self, printer: Printer, item: Json) -> Iterator[str]:
+        for variant in self.items(printer, item["inner"]["enum"]["variants"]):
+            yield from self.fields(printer, f"variant {variant['name']}", variant)
 
     def trait(self, printer: Printer, trait: Json) -> Iterator[str]:
         yield f"supertraits: {printer.bounds(trait['bounds']) or 'none'}"
@@ -158,13 +133,8 @@ class Api:
         if trait["is_dyn_compatible"]:
             yield "is dyn compatible"
 
-        required = []
         for item in self.items(printer, trait["items"]):
             yield from self.member(printer, item)
-            kind, inner = variant_of(item["inner"])
-            if not inner[{"function": "has_body", "assoc_const": "value", "assoc_type": "type"}[kind]]:
-                required.append(item["name"])
-        yield only("required items", required)
 
     def implementation(self, owner: Ref, block: Json) -> Iterator[str]:
         # rustdoc copies a blanket implementation to each type. The trait lists the original.
@@ -199,6 +169,30 @@ def list_documented_facts(crates: Crates) -> Surface:
     return {group: facts & whole[group] for group, facts in documented.items() if group in whole}
 
 
+def promised(surface: Surface, manual: str) -> Surface:
+    """The facts of the front modules, and of the types in their signatures. Such a type keeps only the methods that `manual` calls."""
+    groups = {group.split()[1]: group for group in surface if not group.startswith("mod ")}
+    kept = {group: facts for group, facts in surface.items() if FRONT_MODULES.fullmatch(group)}
+    exported = {path for facts in kept.values() for fact in facts for path in PATH.findall(fact)} | FRONT_TYPES
+    called = set(re.findall(r"(?:\.|::)(\w+)\(", manual))
+
+    def is_promised(path: str, fact: str) -> bool:
+        if fact.startswith(("fn ", "const ", "type ")) and not path.startswith(("beachdb_client", "beachdb_engine", "beachdb_server")):
+            return re.split(r"\W", fact)[1] in called
+        return not (fact.startswith("impl") and PATH.search(fact))
+
+    def facts_of(paths: set[str]) -> Surface:
+        return {groups[path]: {fact for fact in surface[groups[path]] if is_promised(path, fact)} for path in paths if path in groups}
+
+    kept |= facts_of(exported)
+    kept |= facts_of({path for facts in kept.values() for fact in facts for path in PATH.findall(fact)})
+
+    uses = {f"use {path}" for path, group in groups.items() if group in kept}
+    for group in filter(SPELLINGS.fullmatch, surface):
+        kept[group] = {fact for fact in surface[group] & uses if fact.endswith(ROOT_PATHS.get(group, ""))}
+    return {group: facts for group, facts in kept.items() if facts}
+
+
 def find_breaks(crates: Crates, released: Surface) -> Iterator[str]:
     """Describes each released fact that no longer holds."""
     present = Api(crates, released).facts()
@@ -206,14 +200,7 @@ def find_breaks(crates: Crates, released: Surface) -> Iterator[str]:
         if group not in present:
             yield f"GONE {group}"
             continue
-        lists = dict(fact.split(ONLY) for fact in present[group] if ONLY in fact)
-        for fact in sorted(facts - present[group]):
-            what, _, names = fact.partition(ONLY)
-            if what not in lists:
-                yield f"GONE {group}: {fact}"
-            # A list may shrink, as when a method gets a default. A removed member has a fact of its own.
-            elif added := set(lists[what].split()) - set(names.split()):
-                yield f"ADDED {group}: {what}: {' '.join(sorted(added))}"
+        yield from (f"GONE {group}: {fact}" for fact in sorted(facts - present[group]))
 
 
 def to_text(surface: Surface) -> str:

@@ -20,22 +20,12 @@ BREAKING = [
     ("pub const A: [u8; 1] = [0];", "pub const A: [u8; 2] = [0, 0];"),
     ("pub type A = u8;", "pub type A = u16;"),
     ("pub struct S { pub a: u8 }", "pub struct S { pub a: u16 }"),
-    ("pub struct S { pub a: u8 }", "pub struct S { pub a: u8, pub b: u8 }"),
-    ("pub struct S { pub a: u8 }", "pub struct S { pub a: u8, b: u8 }"),
-    ("pub struct S { pub a: u8 }", "#[non_exhaustive] pub struct S { pub a: u8 }"),
-    ("pub struct S(pub u8);", "pub struct S(pub u8, u8);"),
     ("pub struct S(u8);", "pub struct S(std::rc::Rc<u8>);"),
     ("#[derive(Clone)] pub struct S;", "pub struct S;"),
     ("pub struct S; impl From<S> for u8 { fn from(_: S) -> u8 {} }", "pub struct S;"),
     ("pub struct S; impl S { pub fn f(&self) {} }", "pub struct S; impl S { pub fn f(&mut self) {} }"),
     ("pub struct S; pub use self::S as T;", "pub struct S; pub struct T;"),
-    ("pub enum E { A }", "pub enum E { A, B }"),
     ("pub enum E { A, B }", "pub enum E { A }"),
-    ("pub enum E { A, B }", "pub enum E { B, A }"),
-    ("pub enum E { A }", "#[non_exhaustive] pub enum E { A }"),
-    ("#[non_exhaustive] pub enum E { A { a: u8 } }", "#[non_exhaustive] pub enum E { A { a: u8, b: u8 } }"),
-    ("pub trait T {}", "pub trait T { fn f(&self); }"),
-    ("pub trait T { fn f(&self) {} }", "pub trait T { fn f(&self); }"),
     ("pub trait T {}", "pub trait T: Send {}"),
     ("pub trait T {}", "pub trait T { fn f<A>(&self) {} }"),
     ("pub trait T {} impl<A: Send> T for A {}", "pub trait T {}"),
@@ -46,10 +36,10 @@ COMPATIBLE = [
     ("pub fn f<T: Send + Sync>(_: T) {}", "pub fn f<T>(_: T) where T: Sync + Send {}"),
     ("pub fn f(_: Vec<u8>) {}", "pub type A<T> = Vec<T>; pub fn f(_: A<u8>) {}"),
     ("pub struct S { a: u8 }", "#[derive(Clone)] pub struct S { b: u16, pub c: u8 }"),
-    ("#[non_exhaustive] pub struct S { pub a: u8 }", "#[non_exhaustive] pub struct S { pub a: u8, pub b: u8 }"),
+    ("pub struct S { pub a: u8 }", "pub struct S { pub a: u8, pub b: u8 }"),
     ("pub struct S; impl S { pub fn f() -> S {} }", "pub struct S; impl S { pub fn f() -> Self {} }"),
     ("pub struct S; pub fn f(_: S) {}", "mod m { pub struct A; } pub use self::m::{*, A as S}; pub fn f(_: A) {}"),
-    ("#[non_exhaustive] pub enum E { A }", "#[non_exhaustive] pub enum E { A, B }"),
+    ("pub enum E { B }", "pub enum E { A, B }"),
     ("pub trait T { fn f(&self); }", "pub trait T { fn f(&self) {} fn g(&self) {} }"),
 ]
 
@@ -92,7 +82,12 @@ class RustApi(unittest.TestCase):
         breaks = list(surface_rust.find_breaks(document({"a": "pub struct S; pub trait T {}"}), recorded))
         self.assertEqual(breaks, ["GONE struct beachdb_base::a::S: fn f()"])
 
-    def test_planted_bugs_may_only_grow(self) -> None:
-        short, long = {"planted": "pub enum Bug { B }"}, {"planted": "pub enum Bug { A, B }"}
-        self.assertEqual(find_breaks(short, long), [])
-        self.assertEqual(find_breaks(long, short), ["GONE enum beachdb_base::planted::Bug: variant A is a unit"])
+    def test_record_has_only_what_the_manual_reaches(self) -> None:
+        surface = {
+            "mod beachdb_client": {"use beachdb_client::Client"},
+            "struct beachdb_client::Client": {"fn write(beachdb_base::Batch)"},
+            "struct beachdb_base::Batch": {"fn put()", "fn rules(beachdb_base::Rules)"},
+            "struct beachdb_base::Rules": {"fn new()"},
+        }
+        expected = {group: facts for group, facts in surface.items() if "client" in group} | {"struct beachdb_base::Batch": {"fn put()"}}
+        self.assertEqual(surface_rust.promised(surface, "batch.put(key, value)"), expected)
