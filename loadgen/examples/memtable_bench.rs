@@ -1,5 +1,5 @@
-//! Measures the memtable: `cargo run --release -p beach-loadgen --example memtable_bench [entries]`.
-//! The figures in `src/engine/memtable/mod.rs` come from here.
+//! Measures the memtable: `cargo run --release -p beach-loadgen --example memtable_bench
+//! [entries]`. The figures in `src/engine/memtable/mod.rs` come from here.
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 use beachdb_base::SequenceNumber;

@@ -44,18 +44,18 @@ pub const BATCH_HEADER_BYTES: usize = 24;
 /// Enough memory for a batch of one small write.
 const SMALL_BATCH_BYTES: usize = 192;
 /// The format version this code writes and reads.
-pub const BATCH_VERSION: u8 = 1;
+pub(crate) const BATCH_VERSION: u8 = 1;
 /// The header's flag of a batch with conditions.
 pub const FLAG_CONDITIONS: u8 = 0x01;
 /// Flag: at least one operation deletes a range.
 pub const FLAG_RANGE_DELETES: u8 = 0x02;
 /// Flag of a no-op: it is the [first entry](WriteBatch::creation) of a new cluster.
-pub const FLAG_CREATION: u8 = 0x10;
+pub(crate) const FLAG_CREATION: u8 = 0x10;
 /// Flag of a no-op: from this entry on, users have equal shares of the sessions.
-pub const FLAG_SESSION_SHARES: u8 = 0x04;
+pub(crate) const FLAG_SESSION_SHARES: u8 = 0x04;
 /// Flag of a transaction: it has the limits and the lease compares of etcd
 /// ([`WriteBatch::large_txn`]).
-pub const FLAG_LARGE_TXN: u8 = 0x08;
+pub(crate) const FLAG_LARGE_TXN: u8 = 0x08;
 /// A MEMBERSHIP is followed by the numbers of a new history.
 pub(crate) const FLAG_NEW_HISTORY: u8 = 0x20;
 /// A creation begins the timeline. Any other no-op is followed by a time mark.
@@ -112,11 +112,11 @@ pub mod kind {
     /// Only in a transaction: change the value or the lease of an existing key, and keep the other.
     pub const UPDATE: u8 = 0x08;
     /// The no-op that a new leader appends (Raft §8).
-    pub const NO_OP: u8 = 0x80;
+    pub(crate) const NO_OP: u8 = 0x80;
     /// Start a client session; its id is the entry's index.
     pub const REGISTER: u8 = 0x81;
     /// Change the members of the cluster, from this entry on.
-    pub const MEMBERSHIP: u8 = 0x82;
+    pub(crate) const MEMBERSHIP: u8 = 0x82;
     /// Change users or their rights, from this entry on.
     pub const ACCESS: u8 = 0x83;
     /// Raise the history floor.

@@ -36,7 +36,7 @@ use std::ops::Bound;
 /// Condition kind bytes.
 pub mod kind {
     /// The key has no value.
-    pub const ABSENT: u8 = 0x01;
+    pub(crate) const ABSENT: u8 = 0x01;
     /// The key has a value.
     pub const EXISTS: u8 = 0x02;
     /// The key's value was written under this sequence number.

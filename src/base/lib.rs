@@ -30,6 +30,8 @@
 //! - [`txn`]: transactions, whose compares select the operations that are executed.
 //! - [`units`]: sizes and durations as people write them.
 //! - `variables`: environment variables that look like settings but are not.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 /// Whether this deliberate bug is enabled. It is always `false`, except in the build that tests the
 /// simulator. See [`mod@planted`].

@@ -26,7 +26,7 @@ pub const MAX_RANGE_DELETES: usize = 1_024;
 pub const MAX_APPLIED_RANGE_DELETES: usize = 2 * MAX_RANGE_DELETES;
 /// A range delete counts once more towards [`MAX_RANGE_DELETES`] for every this many bytes of its
 /// bounds.
-pub const RANGE_DELETE_UNIT_BYTES: usize = 1 << 10;
+pub(crate) const RANGE_DELETE_UNIT_BYTES: usize = 1 << 10;
 /// Largest encoded batch. A larger one is refused with `BATCH_TOO_LARGE`; nothing is applied.
 pub const MAX_BATCH_BYTES: usize = 12 << 20;
 /// Most conditions in one batch; their keys are read when the batch is applied. More are refused
@@ -40,7 +40,7 @@ pub const MAX_TXN_DEPTH: usize = 8;
 pub const DEFAULT_TXN_OPS: usize = 128;
 /// All lists of a transaction together have at most this many times the items of its longest
 /// allowed list. More are refused with `BATCH_TOO_LARGE`.
-pub const MAX_TXN_LISTS: usize = 8;
+pub(crate) const MAX_TXN_LISTS: usize = 8;
 /// Most keys in all ranges that a transaction compares or deletes. With more it is refused with
 /// `BATCH_TOO_LARGE` when it is applied, because apply waits until all of them are read. They have
 /// at most [`MAX_BATCH_BYTES`] bytes.
@@ -48,7 +48,7 @@ pub const MAX_TXN_RANGE_KEYS: usize = 100_000;
 /// Most bytes of the changes that a transaction with a range to delete names itself: keys, values,
 /// and [`CHANGE_BYTES`] each. More are refused with `BATCH_TOO_LARGE`. One reply to a watch
 /// contains all changes of a transaction, the keys in its ranges included.
-pub const MAX_TXN_BYTES_WITH_RANGES: usize = 3 << 20;
+pub(crate) const MAX_TXN_BYTES_WITH_RANGES: usize = 3 << 20;
 /// The bytes that a change counts towards a limit, in addition to its key and value. Its encoding
 /// adds at most this many bytes to them.
 pub const CHANGE_BYTES: usize = 32;
@@ -116,7 +116,7 @@ pub const MAX_RECORD_BYTES: usize = MAX_BATCH_BYTES + (1 << 10);
 /// `TOO_MANY_CONNECTIONS` and is closed.
 pub const DEFAULT_MAX_CONNECTIONS: usize = 10_000;
 /// Most bytes of requests that are admitted but not yet answered; above it clients receive `BUSY`.
-pub const MAX_QUEUED_BYTES: usize = 128 << 20;
+pub(crate) const MAX_QUEUED_BYTES: usize = 128 << 20;
 /// Most requests in flight on one connection; above it the server stops reading from that
 /// connection. A new connection starts with 4, gains one with every reply, and loses half with
 /// every `BUSY`. If its replies are large, it may have only as many as fit in
@@ -126,7 +126,7 @@ pub const MAX_CONNECTION_IN_FLIGHT: usize = 1_024;
 /// Most bytes of requests in flight on one connection; at the limit the server stops reading from
 /// it. One request may exceed the limit alone. So a connection that sends large values uses only a
 /// part of [`MAX_QUEUED_BYTES`].
-pub const MAX_CONNECTION_IN_FLIGHT_BYTES: usize = 16 << 20;
+pub(crate) const MAX_CONNECTION_IN_FLIGHT_BYTES: usize = 16 << 20;
 /// Most requests that the server admits from one connection before the next connection's turn. The
 /// remaining ones follow in the same iteration of the event loop.
 pub const REQUESTS_PER_ROUND: usize = 128;
@@ -142,7 +142,7 @@ pub const CONNECTION_OUTPUT_HARD_BYTES: usize = CONNECTION_OUTPUT_SOFT_BYTES + 4
 pub const MAX_INPUT_BYTES: usize = 256 << 20;
 /// Most unsent reply bytes, over all connections. Above half of it, large reads wait, and clients
 /// that have stopped reading are disconnected. A result that does not fit is replaced by `BUSY`.
-pub const MAX_OUTPUT_BYTES: usize = 512 << 20;
+pub(crate) const MAX_OUTPUT_BYTES: usize = 512 << 20;
 /// Most unsent bytes on one connection to a peer. Above it entries and chunks of snapshots are
 /// dropped; Raft tolerates the loss and sends them again. The limit is larger than Raft's window,
 /// so only a peer that does not read reaches it. One frame may exceed it alone.
@@ -172,9 +172,9 @@ pub const MAX_MULTI_GET_BYTES: usize = 12 << 20;
 /// Most bytes that all MULTI_GETs together hold while they wait for the disk: the values found in
 /// memory, and some bytes per key. At the limit the next ones wait for their turn, at most until
 /// their deadline.
-pub const MAX_PARKED_MULTI_GET_BYTES: usize = 64 << 20;
+pub(crate) const MAX_PARKED_MULTI_GET_BYTES: usize = 64 << 20;
 /// The longest reply: the result of a SCAN or a MULTI_GET as text, in which a byte may take four.
-pub const MAX_TEXT_REPLY_BYTES: usize = 4 * MAX_MULTI_GET_BYTES + (1 << 20);
+pub(crate) const MAX_TEXT_REPLY_BYTES: usize = 4 * MAX_MULTI_GET_BYTES + (1 << 20);
 /// Most value bytes that reads have loaded from the disk and the event loop has not processed yet.
 /// At the limit the next reads wait. Each of the two reading threads may load one more value in the
 /// meantime.
@@ -246,7 +246,7 @@ pub const SEGMENTS_AT_OPEN: usize = 64;
 /// Default for the most bytes of entries that a follower keeps in memory while it cannot apply any,
 /// because its memtables are full or the key of a condition cannot be read. Above it appends are
 /// dropped until apply continues, and the leader retries.
-pub const DEFAULT_MAX_UNAPPLIED_BYTES: u64 = 256 << 20;
+pub(crate) const DEFAULT_MAX_UNAPPLIED_BYTES: u64 = 256 << 20;
 /// Default bytes of recent changes that a node keeps in memory for watches.
 pub const DEFAULT_CHANGE_BUFFER_BYTES: usize = 32 << 20;
 /// Default size of the chunks in which a snapshot is sent.
@@ -318,9 +318,9 @@ pub const MAX_USER_NAME_BYTES: usize = 64;
 /// Most prefixes for which a user can have rights.
 pub const MAX_GRANTS: usize = 64;
 /// The longest of these prefixes.
-pub const MAX_GRANT_PREFIX_BYTES: usize = 256;
+pub(crate) const MAX_GRANT_PREFIX_BYTES: usize = 256;
 /// The longest name in a user's certificate, which is a host name.
-pub const MAX_CERTIFICATE_NAME_BYTES: usize = 255;
+pub(crate) const MAX_CERTIFICATE_NAME_BYTES: usize = 255;
 /// The longest token that is checked. Tokens from beachctl have 64 bytes.
 pub const MAX_TOKEN_BYTES: usize = 256;
 /// Most roles. Their names have the same length limit as those of users.
@@ -331,7 +331,7 @@ pub const MAX_USER_ROLES: usize = 16;
 pub const MAX_PERMISSIONS: usize = 4_096;
 /// The longest bound of a permission's range. The range of a single key ends at this key plus a
 /// zero byte.
-pub const MAX_PERMISSION_BOUND_BYTES: usize = MAX_GRANT_PREFIX_BYTES + 1;
+pub(crate) const MAX_PERMISSION_BOUND_BYTES: usize = MAX_GRANT_PREFIX_BYTES + 1;
 /// Most alarms that clients have raised.
 pub const MAX_ALARMS: usize = 64;
 /// The largest change of users: a new user with the longest values.

@@ -155,7 +155,7 @@ pub enum TraceEvent {
 impl TraceEvent {
     /// As in a record: the kind, and three numbers. `proto-spec/trace.md` lists them.
     #[must_use]
-    pub fn to_numbers(self) -> (u32, [u64; 3]) {
+    pub(crate) fn to_numbers(self) -> (u32, [u64; 3]) {
         match self {
             Self::RoleChange { term, role, leader } => {
                 let role = ROLES.iter().position(|name| *name == role).unwrap_or(ROLES.len());

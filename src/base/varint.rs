@@ -4,7 +4,7 @@
 //! that equal values have equal bytes and equal bytes have equal checksums.
 
 /// The most bytes a `u64` takes.
-pub const MAX_VARINT_BYTES: usize = 10;
+pub(crate) const MAX_VARINT_BYTES: usize = 10;
 
 /// Appends `value` to `out`.
 #[inline]
@@ -34,7 +34,7 @@ pub fn put_slice(out: &mut Vec<u8>, bytes: &[u8]) {
 /// How many bytes [`put_slice`] appends.
 #[must_use]
 #[inline]
-pub const fn len_slice(bytes: &[u8]) -> usize {
+pub(crate) const fn len_slice(bytes: &[u8]) -> usize {
     len_u64(bytes.len() as u64) + bytes.len()
 }
 

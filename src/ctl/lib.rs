@@ -16,6 +16,8 @@
 //! | `text` | Results, errors, exit codes, escapes, words, and the lines of files |
 //!
 //! `error_texts.rs` recognizes errors by their text. It uses no folder, and all may use it.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 // The exceptions are in `process`, for the system calls that have no safe form.
 #![deny(unsafe_code)]

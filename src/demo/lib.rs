@@ -10,6 +10,8 @@
 //!
 //! The demo owns the two public ports, so that they work whichever node is killed. Everything
 //! listens on loopback only.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 #![allow(clippy::disallowed_methods, reason = "the demo runs processes, threads, and timers")]
 

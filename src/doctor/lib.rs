@@ -6,6 +6,8 @@
 //! | [`survey`] | The documents of all nodes, and their changes since an earlier survey |
 //! | [`rules`] | The rules, each with its findings and remedies |
 //! | [`new_cluster`] | The notice that a cluster was formed minutes ago |
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 mod error_texts;
 pub mod new_cluster;

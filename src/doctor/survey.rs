@@ -217,14 +217,14 @@ impl Answer {
 
     /// Whether a stage has enough samples since the earlier look to judge by.
     #[must_use]
-    pub fn has_late(&self, stage: Stage) -> bool {
+    pub(crate) fn has_late(&self, stage: Stage) -> bool {
         self.stage(stage).count() >= 20
     }
 
     /// The samples of a stage since the earlier look when they are enough to judge by, else since
     /// the start.
     #[must_use]
-    pub fn stage_of_late(&self, stage: Stage) -> Histogram {
+    pub(crate) fn stage_of_late(&self, stage: Stage) -> Histogram {
         if self.has_late(stage) { self.stage(stage) } else { Histogram::of(&self.stats, stage) }
     }
 }

@@ -14,7 +14,7 @@ use beachdb_base::{LogIndex, SequenceNumber, Term};
 pub use super::state::State;
 
 /// The format version of an edit in which no range deletes share a sequence number.
-pub const EDIT_VERSION: u8 = 1;
+pub(crate) const EDIT_VERSION: u8 = 1;
 /// The format version of the other edits.
 const SHARED_VERSION: u8 = 2;
 /// Levels that this version knows, 0 to 6. New sstables are in level 0, compaction moves them down.
@@ -80,7 +80,7 @@ impl TableMeta {
     /// versions of its keys, or versions that a newer range delete hides. `horizon` has passed the
     /// whole sstable, so a rewrite would keep only one version of each key.
     #[must_use]
-    pub const fn has_outlived_snapshots(&self, horizon: u64) -> bool {
+    pub(crate) const fn has_outlived_snapshots(&self, horizon: u64) -> bool {
         0 < self.cleared_to && self.cleared_to < self.largest_seq && self.largest_seq <= horizon
     }
 }

@@ -237,7 +237,7 @@ impl Engine {
     ///
     /// [`MAX_FROZEN_MEMTABLES`]: beachdb_base::limits::MAX_FROZEN_MEMTABLES
     #[must_use]
-    pub fn memtables_are_full(&self) -> bool {
+    pub(crate) fn memtables_are_full(&self) -> bool {
         self.cx.memtables.are_full()
     }
 
@@ -513,13 +513,13 @@ impl Engine {
 
     /// Whether a flush should be started: a memtable is frozen, or the active one is full.
     #[must_use]
-    pub fn needs_flush(&self) -> bool {
+    pub(crate) fn needs_flush(&self) -> bool {
         !self.is_installing() && self.flush.is_due(&self.cx)
     }
 
     /// Whether a flush is under way, waiting for space included.
     #[must_use]
-    pub const fn is_flushing(&self) -> bool {
+    pub(crate) const fn is_flushing(&self) -> bool {
         !self.flush.is_idle() && !self.flush.has_failed()
     }
 
@@ -575,7 +575,7 @@ impl Engine {
     }
 
     /// Cancels the running compaction. It ends soon and leaves no files.
-    pub fn cancel_compaction(&mut self) {
+    pub(crate) fn cancel_compaction(&mut self) {
         self.compaction.cancel();
     }
 
@@ -587,13 +587,13 @@ impl Engine {
 
     /// Whether a compaction that was asked for is not done.
     #[must_use]
-    pub const fn is_compacting_range(&self) -> bool {
+    pub(crate) const fn is_compacting_range(&self) -> bool {
         self.compaction.picker.is_manual()
     }
 
     /// Whether a full disk or a failure has stopped compactions.
     #[must_use]
-    pub const fn compaction_waits(&self) -> bool {
+    pub(crate) const fn compaction_waits(&self) -> bool {
         self.compaction.is_stopped()
     }
 
@@ -856,7 +856,7 @@ impl Engine {
 
     /// Immediately retries the work that a full disk stopped. Does nothing during a snapshot
     /// install, which may make that work unnecessary.
-    pub fn retry_now(&mut self) {
+    pub(crate) fn retry_now(&mut self) {
         if self.is_installing() {
             return;
         }

@@ -84,7 +84,7 @@ impl LevelIter {
     }
 
     /// Skips backwards over the keys at or after `start`, but only in the *current sstable*.
-    pub fn pass_back(&mut self, start: &[u8]) -> Result<(), EngineError> {
+    pub(crate) fn pass_back(&mut self, start: &[u8]) -> Result<(), EngineError> {
         if self.sstables[self.at].meta.smallest_key.as_slice() < start {
             self.seek_for_prev(start, u64::MAX)
         } else {
@@ -132,7 +132,7 @@ impl LevelIter {
 
     /// The same, to load its value.
     #[inline]
-    pub const fn current_mut(&mut self) -> Option<&mut TableIter> {
+    pub(crate) const fn current_mut(&mut self) -> Option<&mut TableIter> {
         self.iter.as_mut()
     }
 

@@ -94,14 +94,17 @@
 mod bulk;
 mod census;
 mod changes;
+#[doc(hidden)]
 pub mod checkpoint;
+#[doc(hidden)]
 pub mod compaction;
 mod context;
 mod counted;
 pub mod db;
+#[doc(hidden)]
 pub mod edit;
 mod engine;
-pub mod error;
+mod error;
 mod estimate;
 mod flush;
 mod frozen_state;
@@ -111,12 +114,15 @@ mod history;
 mod jobs;
 mod level_iter;
 mod lookups;
+#[doc(hidden)]
 pub mod manifest;
+#[doc(hidden)]
 pub mod memtable;
 mod memtables;
 mod merge;
 mod options;
 mod owned_keys;
+#[doc(hidden)]
 pub mod range_delete;
 mod read_ahead;
 mod reads;
@@ -125,6 +131,7 @@ mod run;
 mod sampler;
 mod scan;
 mod scrub;
+#[doc(hidden)]
 pub mod snapshot;
 mod state;
 mod stats;
@@ -134,6 +141,7 @@ mod table_dir;
 mod tests;
 mod unused_files;
 mod usage;
+#[doc(hidden)]
 pub mod version;
 mod versions;
 mod visible;
@@ -145,28 +153,35 @@ pub use beachdb_base::SequenceNumber;
 pub use beachdb_base::batch::{BatchError, WriteBatch};
 pub use beachdb_base::conditions::{Expect, FailedCondition};
 pub use beachdb_sstable::Compression;
-pub use bulk::BulkLoad;
 pub use bytes::Bytes;
-pub use changes::{ChangesJob, ChangesRead};
-pub use compaction::{
-    CompactionOptions, MAX_WRITE_STALL_NS, Pressure, RunningCompaction, StallReason,
-};
+pub use compaction::{CompactionOptions, RunningCompaction};
 pub use db::{
     Db, DbCursor, DbError, DbIter, DbOptions, DbStats, Effect, ReadOnlyDb, ReadOnlyIter, Snapshot,
     WriteOptions,
 };
-pub use engine::Engine;
 pub use error::EngineError;
-pub use estimate::ReadExtent;
 pub use lookups::LookupStats;
-pub use options::EngineOptions;
-pub use read_ahead::{AheadKey, ReadAhead, TableVersions};
-pub use reads::{Get, GetJob, GetVersioned, VersionedValue};
-pub use scan::{Count, CountJob, CountSlice, Scan, ScanEntry, ScanJob, ScanOptions, ScanSlice};
-pub use scrub::{Scrub, ScrubReport};
-pub use snapshot::{FileSnapshot, InstallFault, SnapshotFiles};
-pub use stats::{EngineStats, FrozenSize, LevelStats, StallStats, Work};
-pub use superseded::HistorySample;
+pub use scan::ScanEntry;
+pub use scrub::ScrubReport;
+pub use stats::{EngineStats, LevelStats, StallStats, Work};
+
+// These serve the node, as the hidden modules do. They may change in any release.
+#[doc(hidden)]
+pub use {
+    bulk::BulkLoad,
+    changes::{ChangesJob, ChangesRead},
+    compaction::{MAX_WRITE_STALL_NS, Pressure, StallReason},
+    engine::Engine,
+    estimate::ReadExtent,
+    options::EngineOptions,
+    read_ahead::{AheadKey, ReadAhead, TableVersions},
+    reads::{Get, GetJob, GetVersioned, VersionedValue},
+    scan::{Count, CountJob, CountSlice, Scan, ScanJob, ScanOptions, ScanSlice},
+    scrub::Scrub,
+    snapshot::{FileSnapshot, InstallFault, SnapshotFiles},
+    stats::FrozenSize,
+    superseded::HistorySample,
+};
 
 use beachdb_base::{LogIndex, Term};
 use beachdb_env::Completion;
@@ -230,4 +245,4 @@ pub enum JobOutcome {
 
 /// Rows under [`RESERVED_KEY_PREFIX`](beachdb_base::batch::RESERVED_KEY_PREFIX): keys, prefix
 /// included, and values.
-pub type InternalRows = Vec<(Vec<u8>, Bytes)>;
+pub(crate) type InternalRows = Vec<(Vec<u8>, Bytes)>;

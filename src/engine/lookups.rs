@@ -28,7 +28,7 @@ pub struct LookupStats {
 impl LookupStats {
     /// The average number of sstables that a get searched, with one block each. 0 without a get.
     #[must_use]
-    pub fn tables_read(&self) -> f64 {
+    pub(crate) fn tables_read(&self) -> f64 {
         (self.found + self.false_positives) as f64 / (self.found + self.missing).max(1) as f64
     }
 }

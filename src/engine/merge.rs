@@ -279,7 +279,7 @@ impl<'a> Merge<'a> {
 
     /// Advances a forward merge to the first entry at or after (`key`, `trailer`). The target must
     /// not precede the current entry. Only the sources that are before the target seek.
-    pub fn seek_forward(&mut self, key: &[u8], trailer: u64) -> Result<(), EngineError> {
+    pub(crate) fn seek_forward(&mut self, key: &[u8], trailer: u64) -> Result<(), EngineError> {
         debug_assert!(!self.reverse);
         while let Some(current) = self.key()
             && internal_key::compare(current, (key, trailer)) == Ordering::Less
@@ -303,7 +303,7 @@ impl<'a> Merge<'a> {
     /// Forwards: moves the source at the top past its versions of the present key. Other sources
     /// may have more of them.
     #[inline]
-    pub fn pass_versions(&mut self) -> Result<(), EngineError> {
+    pub(crate) fn pass_versions(&mut self) -> Result<(), EngineError> {
         debug_assert!(!self.reverse);
         let Some(top) = self.order.first() else { return Ok(()) };
         match &mut self.sources[top.source] {
@@ -386,7 +386,7 @@ impl<'a> Merge<'a> {
     /// The current [loaded](Merge::load_value) value. It is empty at the end.
     #[must_use]
     #[inline]
-    pub fn value_slice(&self) -> &[u8] {
+    pub(crate) fn value_slice(&self) -> &[u8] {
         let Some(top) = self.order.first() else { return &[] };
         self.sources[top.source].value_slice()
     }
@@ -394,7 +394,7 @@ impl<'a> Merge<'a> {
     /// Whether every version in the top sstable is older than `seq`. If so, a range delete at `seq`
     /// hides all of the sstable's entries in its range, and they can be skipped.
     #[must_use]
-    pub fn top_is_older(&self, seq: u64) -> bool {
+    pub(crate) fn top_is_older(&self, seq: u64) -> bool {
         self.order.first().is_some_and(|top| self.sources[top.source].newest_seq() < seq)
     }
 
@@ -404,7 +404,7 @@ impl<'a> Merge<'a> {
     ///
     /// A level skips no further than its current sstable, because [`Merge::top_is_older`] checks
     /// only that one.
-    pub fn pass_top(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), EngineError> {
+    pub(crate) fn pass_top(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), EngineError> {
         let Some(top) = self.order.first() else { return Ok(()) };
         match (&mut self.sources[top.source], self.reverse) {
             (Source::Level(iter), false) => iter.pass(end)?,
@@ -465,7 +465,7 @@ impl<'a> Merge<'a> {
 
     /// Seeks source `number` to (`key`, `trailer`) in the merge's direction. The other sources do
     /// not move.
-    pub fn continue_at(
+    pub(crate) fn continue_at(
         &mut self,
         number: usize,
         key: &[u8],

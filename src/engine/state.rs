@@ -271,7 +271,7 @@ impl State {
     /// The state as edits that each fit a manifest record: a full edit, and then as many as the
     /// remaining sstables need.
     #[must_use]
-    pub fn to_edits(&self) -> Vec<VersionEdit> {
+    pub(crate) fn to_edits(&self) -> Vec<VersionEdit> {
         let mut first = self.to_edit();
         let sstables = std::mem::take(&mut first.added);
         let mut edits = vec![first];

@@ -90,7 +90,7 @@ impl LiveTable {
     }
 
     /// Looks up `key` in memory. Returns [`TableError::NotInMemory`] if the lookup needs the disk.
-    pub fn get_in_memory(
+    pub(crate) fn get_in_memory(
         &self,
         key: &[u8],
         seq: SequenceNumber,
@@ -135,7 +135,7 @@ impl LiveTable {
     /// Whether the sstable may hold the key of `probe`, which must be in its key range. It uses
     /// only memory, and returns `true` if the sstable is not open.
     #[must_use]
-    pub fn may_hold(&self, probe: &mut Probe) -> bool {
+    pub(crate) fn may_hold(&self, probe: &mut Probe) -> bool {
         self.sstable.if_open(|sstable| sstable.admits(probe)).unwrap_or(true)
     }
 
@@ -226,7 +226,7 @@ impl Version {
 
     /// Creates the version of `state`. `files` lists `dir`, sorted by name. Each sstable must be
     /// listed with the length that the manifest records. No sstable is opened.
-    pub fn of_state(
+    pub(crate) fn of_state(
         sstables: &Arc<TableCache>,
         dir: &Path,
         state: &State,

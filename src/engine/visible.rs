@@ -111,12 +111,12 @@ impl<'a> Visible<'a> {
     /// The same for a scan. With `keys_only`, it reads no value block, and has no values.
     /// [`Visible::take_garbage`] counts the deletes up to `horizon`.
     #[must_use]
-    pub fn for_scan(self, keys_only: bool, horizon: SequenceNumber) -> Self {
+    pub(crate) fn for_scan(self, keys_only: bool, horizon: SequenceNumber) -> Self {
         Self { keys_only, horizon: horizon.0, ..self }
     }
 
     /// The deleted keys that it has passed over since the last call, and that no reader needs.
-    pub const fn take_garbage(&mut self) -> usize {
+    pub(crate) const fn take_garbage(&mut self) -> usize {
         std::mem::replace(&mut self.garbage, 0)
     }
 
@@ -128,7 +128,7 @@ impl<'a> Visible<'a> {
     }
 
     /// Starts a backward search at the last key before `end` (`None` = the last key of all).
-    pub fn seek_back(&mut self, end: Option<&[u8]>) -> Result<(), EngineError> {
+    pub(crate) fn seek_back(&mut self, end: Option<&[u8]>) -> Result<(), EngineError> {
         self.back = true;
         self.passing = None;
         match end {
@@ -138,7 +138,7 @@ impl<'a> Visible<'a> {
     }
 
     /// Replaces source `number`. A seek must follow.
-    pub fn set_source(&mut self, number: usize, source: Source<'a>) {
+    pub(crate) fn set_source(&mut self, number: usize, source: Source<'a>) {
         self.merge.replace(number, source);
     }
 
@@ -172,7 +172,7 @@ impl<'a> Visible<'a> {
     /// Like [`Visible::pass`], but it may also pass over whole blocks below `end`. Returns the
     /// number of entries that the reader would have seen.
     #[inline]
-    pub fn pass_counted(&mut self, end: Option<&[u8]>) -> Result<usize, EngineError> {
+    pub(crate) fn pass_counted(&mut self, end: Option<&[u8]>) -> Result<usize, EngineError> {
         if !self.back
             && self.merge.begins_block()
             && self.merge.top_is_older((self.newest >> 8) + 1)

@@ -154,7 +154,7 @@ impl Walk {
 
     /// Prepares a move to the last entry in bounds before `end` (`None` = the last of all), without
     /// I/O. [`Walk::go`] makes the move.
-    pub fn aim_before(&mut self, engine: &Engine, end: Option<&[u8]>) {
+    pub(crate) fn aim_before(&mut self, engine: &Engine, end: Option<&[u8]>) {
         let end = match (end, &self.end) {
             (Some(end), Some(own)) => Some(end.min(own)),
             (end, own) => end.or(own.as_deref()),

@@ -15,6 +15,8 @@
 //! File I/O *blocks* at this level. Code that must not block, such as the event loop, puts it into
 //! a [`Job`]: a closure over immutable inputs that is submitted to a [`Lane`]. The completion, with
 //! the job's id, is returned as an event.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 #[cfg(test)]
 mod conformance;
@@ -446,7 +448,7 @@ pub trait Jobs: Send + Sync {
 }
 
 /// The work of a [`Timer`]. It returns the pause before its next call.
-pub type TimerWork = Box<dyn FnMut() -> Duration + Send>;
+pub(crate) type TimerWork = Box<dyn FnMut() -> Duration + Send>;
 
 /// A running timer. After it is dropped, its work no longer runs.
 pub type Timer = Box<dyn Send + Sync>;

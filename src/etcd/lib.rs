@@ -40,6 +40,8 @@
 //! A task is an `async fn`, because one call may need several requests. [`Calls`] polls a task
 //! when its reply has arrived. There is no runtime and no thread, so the same inputs give the same
 //! outputs.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 mod alarm;
 mod ask;
@@ -90,7 +92,7 @@ pub use observer::{CallObserver, GrpcMethod};
 pub use port::{Accounts, ApiSettings, Health, NodePort};
 pub use probe::{Condition, Probe, ReadFailures};
 pub use route::{Head, Opening, Refusal, host_name, is_browser, is_etcd_path, route};
-pub use scratch::{NewScratchFile, ScratchFile, ScratchJob};
+pub use scratch::{ScratchFile, ScratchJob};
 pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};
 pub use snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wal};
 pub use status::{Code, Status};

@@ -28,7 +28,7 @@ pub trait ScratchFile: Send + Sync {
 }
 
 /// Creates an empty file.
-pub type NewScratchFile<'a> = &'a dyn Fn() -> Result<Box<dyn ScratchFile>, String>;
+pub(crate) type NewScratchFile<'a> = &'a dyn Fn() -> Result<Box<dyn ScratchFile>, String>;
 
 /// Blocking work for the server. Its result arrives as the value in a reply.
 pub type ScratchJob = Box<dyn FnOnce(NewScratchFile<'_>) -> Result<Vec<u8>, String> + Send>;

@@ -7,7 +7,7 @@ use beachdb_proto::Command;
 use std::rc::Rc;
 
 /// Passes each command to a function, and answers none.
-pub struct FakeNode<F> {
+pub(crate) struct FakeNode<F> {
     pub view: NodeView,
     pub unix_s: u64,
     /// The only login token, and its user.

@@ -131,8 +131,8 @@ pub struct NodeConfig {
     /// A blank node waits this long before it forms a cluster from [`Bootstrap::Initial`]. The
     /// members of an existing cluster must dial it within this time.
     pub listen_ns: Option<u64>,
-    /// The peer addresses of the other nodes in `--initial-cluster`. While the node is blank, it asks
-    /// them for their cluster.
+    /// The peer addresses of the other nodes in `--initial-cluster`. While the node is blank, it
+    /// asks them for their cluster.
     pub listed: Vec<String>,
     /// The node watches its health. The driver must then carry its pulses.
     pub watches_health: bool,

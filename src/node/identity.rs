@@ -67,7 +67,7 @@ pub const ETCD_BLOCKER: &str = "member/.touch";
 /// Longest file that is read.
 const MAX_BYTES: u64 = 4 << 10;
 /// Longest cluster id.
-pub const MAX_CLUSTER_ID_BYTES: usize = 255;
+pub(crate) const MAX_CLUSTER_ID_BYTES: usize = 255;
 
 /// What a cluster id must be, for messages.
 pub const CLUSTER_ID_RULE: &str = "must be 1 to 255 printable ASCII characters without spaces";

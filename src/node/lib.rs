@@ -2,8 +2,8 @@
 //! which requests are admitted, what is proposed, what is applied, and when each reply is sent.
 //!
 //! It is sans-I/O: it takes a client's command or another [`Event`], and appends the [`Action`]s
-//! of the driver. Blocking work leaves as jobs ([`beachdb_env::Jobs`]) and comes back as [`Event::JobDone`]. The
-//! server drives it, and unit tests have their own driver.
+//! of the driver. Blocking work leaves as jobs ([`beachdb_env::Jobs`]) and comes back as
+//! [`Event::JobDone`]. The server drives it, and unit tests have their own driver.
 //!
 //! [`Node`] passes each event to its owner. Each folder owns its state and uses only those below
 //! it:
@@ -54,6 +54,8 @@
 //! # What it does not do
 //! The server owns bytes and connections, Raft decides what a quorum is, and the engine stores the
 //! data. The driver carries messages between nodes.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 mod cluster;
 mod config;
@@ -110,7 +112,7 @@ pub use directory::seed::Seed;
 pub use directory::verify::{DirKind, VerifyError, verify_dir};
 pub use figures::{Figures, Outcomes, Recent, Tally};
 pub use identity::stored_identity;
-pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, MAX_CLUSTER_ID_BYTES, is_cluster_id};
+pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, is_cluster_id};
 pub use identity::{ETCD_BLOCKER, has_data_besides};
 pub use last_syncs::LogSync;
 pub use node::Node;
@@ -119,11 +121,11 @@ pub use replica::apply::conditions::ConditionStats;
 pub use replica::apply::history_cuts::{CutReason, CutStatus};
 pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::lifecycle::NodeState;
-pub use replica::machine::engine::EngineMachine;
+pub(crate) use replica::machine::DiskRead;
+pub(crate) use replica::machine::engine::EngineMachine;
 pub use replica::machine::{
-    DiskRead, Lookup, MachineError, MachineOutcome, ReadFault, SeqLookup, SeqRead, SinkFault,
-    SinkJob, Slice, SliceRange, SnapshotCheck, SnapshotRead, SnapshotSink, SnapshotSource,
-    Versioned, VersionedSlice,
+    Lookup, MachineError, MachineOutcome, ReadFault, SeqLookup, SeqRead, SinkFault, Slice,
+    SliceRange, SnapshotSink, SnapshotSource, Versioned, VersionedSlice,
 };
 pub use replica::neighbors::{Neighbors, RegionVersion};
 pub use replica::raft::outbox::PeerCounters;
@@ -134,16 +136,15 @@ pub use replica::snapshots::receive::SnapshotReceiveCounters;
 pub use replica::snapshots::send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
 pub use replica::{descent, handshake};
 pub use requests::admission::service_rate::ServiceRate;
-pub use requests::admission::{BusyCounts, BusyReason, QueueStatus, RequestCounters};
+pub use requests::admission::{BusyCounts, QueueStatus, RequestCounters};
 pub use status::{
     CertificateExpiry, GrantStatus, LinkStatus, MemberStatus, MembersStatus, MemoryStatus,
     PermissionStatus, ProgressStatus, ReadStats, ReceiveStatus, RoleStatus, SnapshotStatus,
-    StageDetail, Stages, Stats, Status, UserStatus, UsersStatus,
+    StageDetail, Stats, Status, UserStatus, UsersStatus,
 };
 pub use types::{
-    Action, Admin, BASELINE_FEATURES, EntryOutcome, Event, FEATURE_CONDITIONS,
-    FEATURE_DENSE_TABLES, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
-    FEATURE_ROLES, FEATURE_SESSION_SHARES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, FEATURES,
-    FatalError, LOG_FEATURES, Observed, Origin, PeerFacts,
+    Action, Admin, EntryOutcome, Event, FEATURE_LEASES, FEATURES, FatalError, Observed, Origin,
+    PeerFacts,
 };
+pub(crate) use types::{BASELINE_FEATURES, LOG_FEATURES};
 pub use types::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};

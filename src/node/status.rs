@@ -292,7 +292,7 @@ pub struct MemoryStatus {
 pub type CertificateExpiry = BTreeMap<&'static str, u64>;
 
 /// One summary a stage, with their names.
-pub type Stages = BTreeMap<&'static str, StageSummary>;
+pub(crate) type Stages = BTreeMap<&'static str, StageSummary>;
 
 /// A stage in STATS.
 #[derive(Clone, PartialEq, Debug, Serialize)]

@@ -17,20 +17,20 @@ pub fn delete_batch(key: impl AsRef<[u8]>) -> WriteBatch {
     batch
 }
 
-pub fn write_request(batch: &WriteBatch) -> Request<'_> {
+pub(crate) fn write_request(batch: &WriteBatch) -> Request<'_> {
     write_as(Opcode::Write, batch)
 }
 
 /// A write that has arrived with `opcode`, such as PUT.
-pub fn write_as(opcode: Opcode, batch: &WriteBatch) -> Request<'_> {
+pub(crate) fn write_as(opcode: Opcode, batch: &WriteBatch) -> Request<'_> {
     Request::Write { opcode, batch: BatchRef::parse(batch.as_bytes()).unwrap() }
 }
 
-pub fn txn_request(batch: &WriteBatch) -> Request<'_> {
+pub(crate) fn txn_request(batch: &WriteBatch) -> Request<'_> {
     Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap())
 }
 
-pub fn get_request(key: &str) -> Request<'_> {
+pub(crate) fn get_request(key: &str) -> Request<'_> {
     Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO }
 }
 

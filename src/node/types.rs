@@ -30,8 +30,8 @@ impl Origin {
     }
 }
 
-/// What happens to a node, apart from the [commands](crate::Node::submit) of clients. One turn of the loop is any number of events and then
-/// [`Event::EndOfTurn`].
+/// What happens to a node, apart from the [commands](crate::Node::submit) of clients. One turn of
+/// the loop is any number of events and then [`Event::EndOfTurn`].
 pub enum Event {
     /// The client of a connection has proved to have a certificate with these names. Comes before
     /// its requests.
@@ -109,28 +109,28 @@ pub enum Event {
 }
 
 /// The feature of nodes that apply entries of kind REGISTER.
-pub const FEATURE_SESSIONS: u64 = 1;
+pub(crate) const FEATURE_SESSIONS: u64 = 1;
 /// The feature of nodes that judge the conditions of a batch at apply.
-pub const FEATURE_CONDITIONS: u64 = 2;
+pub(crate) const FEATURE_CONDITIONS: u64 = 2;
 /// The feature of nodes that apply range deletes.
-pub const FEATURE_RANGE_DELETES: u64 = 4;
+pub(crate) const FEATURE_RANGE_DELETES: u64 = 4;
 /// The feature of nodes that apply changes of users, and ask who a client is.
-pub const FEATURE_USERS: u64 = 16;
+pub(crate) const FEATURE_USERS: u64 = 16;
 /// The feature of nodes that leave out sequence numbers where `beachd recover` or `restore` made a
 /// new cluster.
 pub const FEATURE_SEQ_STEP: u64 = 32;
 /// The feature of nodes that apply transactions.
-pub const FEATURE_TXNS: u64 = 64;
+pub(crate) const FEATURE_TXNS: u64 = 64;
 /// The feature of nodes that apply changes of the history floor.
-pub const FEATURE_HISTORY: u64 = 128;
+pub(crate) const FEATURE_HISTORY: u64 = 128;
 /// The feature of nodes that apply entries about leases, and transactions that use leases.
 pub const FEATURE_LEASES: u64 = 256;
 /// The feature of nodes that apply KEYS entries, and run several regions.
-pub const FEATURE_REGIONS: u64 = 1_024;
+pub(crate) const FEATURE_REGIONS: u64 = 1_024;
 /// The feature of nodes that apply changes of roles and alarms.
-pub const FEATURE_ROLES: u64 = 2_048;
+pub(crate) const FEATURE_ROLES: u64 = 2_048;
 /// The feature of nodes that give users equal shares of the sessions.
-pub const FEATURE_SESSION_SHARES: u64 = 4_096;
+pub(crate) const FEATURE_SESSION_SHARES: u64 = 4_096;
 /// The feature of nodes that assign sequence numbers only to changes of keys.
 pub const FEATURE_REVISIONS: u64 = 1 << 13;
 /// The feature of nodes that store login tokens and slow password hashes.
@@ -141,7 +141,7 @@ pub const FEATURE_LARGE_TXNS: u64 = 1 << 15;
 /// The feature of nodes that derive the ids of leases from a random base.
 pub const FEATURE_LEASE_IDS: u64 = 1 << 16;
 /// The feature of nodes that read dense sstables, which a snapshot may contain.
-pub const FEATURE_DENSE_TABLES: u64 = 1 << 18;
+pub(crate) const FEATURE_DENSE_TABLES: u64 = 1 << 18;
 /// The feature of nodes that check passwords with bcrypt.
 pub const FEATURE_BCRYPT: u64 = 1 << 19;
 /// The feature of nodes that apply changes of the roster, and carry them out while they lead.
@@ -168,7 +168,7 @@ pub(crate) const RULE_FEATURES: u64 =
     FEATURE_PUT_VERSIONS | FEATURE_TOMBSTONES | FEATURE_LEASE_RIGHTS;
 
 /// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
-pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
+pub(crate) const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_CONDITIONS
     | FEATURE_RANGE_DELETES
     | FEATURE_USERS
@@ -191,9 +191,9 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_UNICODE_NAMES
     | FEATURE_MANY_LOGINS
     | RULE_FEATURES;
-/// Bits 0 to 32, which 0.5.0 announces. A node talks only to peers that have all of them. 0.5.0 still
-/// checks each bit, so none may be dropped or reused.
-pub const BASELINE_FEATURES: u64 = (1 << 33) - 1;
+/// Bits 0 to 32, which 0.5.0 announces. A node talks only to peers that have all of them. 0.5.0
+/// still checks each bit, so none may be dropped or reused.
+pub(crate) const BASELINE_FEATURES: u64 = (1 << 33) - 1;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 = BASELINE_FEATURES | LOG_FEATURES;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");

@@ -17,6 +17,8 @@
 //!
 //! Invariant: a frame contains no keys, values, user names, or addresses of clients, because the
 //! page has no login. Only the lessons draw keys, which they have written themselves.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 mod error_texts;
 pub mod files;

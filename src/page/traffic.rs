@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 const INTERVAL_NS: u64 = 2_000_000_000;
 /// The intervals of ten minutes.
-pub const INTERVALS: usize = 300;
+pub(crate) const INTERVALS: usize = 300;
 /// Latencies have four buckets for each doubling, up to a minute.
 const BUCKETS: usize = 4 * 36;
 

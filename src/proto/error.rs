@@ -14,7 +14,7 @@ use beachdb_base::{LogIndex, SequenceNumber};
 use std::fmt;
 
 /// Longest message in an error reply; longer ones are cut at a character.
-pub const MAX_ERROR_MESSAGE_BYTES: usize = 1024;
+pub(crate) const MAX_ERROR_MESSAGE_BYTES: usize = 1024;
 
 /// What a failed request did to the data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -137,7 +137,7 @@ impl<'a> Rows<'a> {
 
 /// What an opcode's byte is called, `GET request`, `GET reply`, or `peer APPEND`.
 #[must_use]
-pub fn opcode_name(byte: u8) -> String {
+pub(crate) fn opcode_name(byte: u8) -> String {
     if let Some((opcode, reply)) = PeerOpcode::of_frame(byte) {
         return format!("peer {}", opcode.frame_name(reply));
     }

@@ -30,7 +30,7 @@ pub const FLAG_STALE: u16 = 0x0002;
 /// The server records what this read or write waits for, so that TRACE can report it.
 pub const FLAG_EXPLAIN: u16 = 0x0004;
 /// The flags this version knows.
-pub const KNOWN_FLAGS: u16 = FLAG_NO_CRC | FLAG_STALE | FLAG_EXPLAIN;
+pub(crate) const KNOWN_FLAGS: u16 = FLAG_NO_CRC | FLAG_STALE | FLAG_EXPLAIN;
 
 const CRC_OFFSET: usize = 20;
 

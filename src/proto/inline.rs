@@ -46,7 +46,7 @@ mod options;
 mod txn;
 mod watch;
 
-pub use help::{TOPICS, Topic, text as help_text, topic};
+pub use help::{Topic, text as help_text, topic};
 pub use options::add_hint;
 pub use txn::render_result;
 pub use watch::deletes_one_key;
@@ -73,7 +73,7 @@ use beachdb_base::limits::{
 const MAX_SHOWN_FRAME_BYTES: usize = 4 << 10;
 
 /// Entries in a SCAN that names no LIMIT.
-pub const DEFAULT_SCAN_LIMIT: u32 = 100;
+pub(crate) const DEFAULT_SCAN_LIMIT: u32 = 100;
 
 /// A parsed line.
 #[derive(Clone, PartialEq, Eq, Debug)]

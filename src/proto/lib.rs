@@ -42,6 +42,8 @@
 //!
 //! What it does not do: decide whether a request is admitted, correlate replies with requests, or
 //! keep snapshots.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 /// An enum of opcodes, each with its byte and its name in docs and messages. The bytes are
 /// consecutive.

@@ -36,7 +36,7 @@ mod tests;
 
 pub use decode::decode;
 pub use encode::encode;
-pub use report::{REPORT_OPCODE, ReportFrame};
+pub use report::ReportFrame;
 
 use super::body::BodyError;
 use super::error::{Effect, ErrorCode, ErrorReply};
@@ -47,13 +47,13 @@ use bytes::Bytes;
 /// The version of this protocol that this code speaks, and the oldest one.
 pub const PEER_PROTOCOL_VERSION: u8 = 1;
 /// Longest name of a cluster, and of a program with its version, in a handshake.
-pub const MAX_PEER_TEXT_BYTES: usize = 255;
+pub(crate) const MAX_PEER_TEXT_BYTES: usize = 255;
 /// Most batches in one PROPOSE.
 pub const MAX_PROPOSED_BATCHES: usize = 4_096;
 /// Most refusals in one reply to PROPOSE.
 pub const MAX_REFUSALS: usize = 256;
 /// The first opcode of peers; those below are clients'.
-pub const FIRST_PEER_OPCODE: u8 = 0x40;
+pub(crate) const FIRST_PEER_OPCODE: u8 = 0x40;
 
 // `frame` knows one version.
 const _: () = assert!(PEER_PROTOCOL_VERSION == PROTOCOL_VERSION);
@@ -135,7 +135,7 @@ impl PeerOpcode {
 
     /// The name of a frame with it.
     #[must_use]
-    pub const fn frame_name(self, reply: bool) -> &'static str {
+    pub(crate) const fn frame_name(self, reply: bool) -> &'static str {
         match (self, reply) {
             (Self::Hello, true) => "HELLO reply",
             (Self::Ping, true) => "PING reply",

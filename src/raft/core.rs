@@ -99,7 +99,7 @@ pub struct Raft {
     pub(super) followed_in: u64,
     /// See [`Raft::trust_leases`].
     pub(super) trusts_leases: bool,
-    /// See [`Raft::mark_creation`].
+    /// See [`Raft::begin_log_with`].
     pub(super) first_entry: fn() -> WriteBatch,
     /// See [`Raft::log_is_full`].
     pub(super) log_full: bool,

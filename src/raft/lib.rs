@@ -179,6 +179,8 @@
 //!   fill the buffers of a dead peer, or reach a peer whose replies do not arrive.
 //! - *A non-member's request is answered*, as in the paper, because the receiver's membership may
 //!   be outdated. A non-member receives only replies, and its own replies do not count.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 mod announcing;
 mod api;

@@ -151,12 +151,6 @@ impl Raft {
         self.append(vec![Bytes::from(no_op.into_bytes())], ctx);
     }
 
-    /// Whether a leader with an empty log begins it with [`WriteBatch::creation`] instead of a
-    /// plain no-op. By default it does not.
-    pub const fn mark_creation(&mut self, marks: bool) {
-        self.begin_log_with(if marks { WriteBatch::creation } else { WriteBatch::no_op });
-    }
-
     /// Chooses the no-op with which a leader begins an empty log.
     pub const fn begin_log_with(&mut self, entry: fn() -> WriteBatch) {
         self.first_entry = entry;

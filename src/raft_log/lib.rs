@@ -35,6 +35,8 @@
 //! What it does not do: it does not decide what is committed, nor when to release, and it does not
 //! judge whether its entries fit the engine's applied (index, term): the node does, and calls
 //! [`LogStore::reset`].
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 #[cfg(test)]
 mod commit_tests;

@@ -43,11 +43,11 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// The builder buffers this many bytes before it writes to the file.
-pub const WRITE_CHUNK_BYTES: usize = 1 << 20;
+pub(crate) const WRITE_CHUNK_BYTES: usize = 1 << 20;
 /// Default payload size of data blocks.
-pub const DEFAULT_BLOCK_BYTES: usize = 4096;
+pub(crate) const DEFAULT_BLOCK_BYTES: usize = 4096;
 /// Default number of entries between restart points.
-pub const DEFAULT_RESTART_INTERVAL: usize = 16;
+pub(crate) const DEFAULT_RESTART_INTERVAL: usize = 16;
 /// Bounds of [`BuildOptions::block_bytes`].
 pub const BLOCK_BYTES_RANGE: std::ops::RangeInclusive<usize> = 64..=1 << 20;
 
@@ -181,13 +181,6 @@ impl TableBuilder {
         indexed_from: SequenceNumber,
     ) -> Self {
         Self { has_sections: true, ..Self::dense(file, options, indexed_from) }
-    }
-
-    /// Where the last entry is: the number of its data block, and the offset of its value block if
-    /// it has one. In format version 4, the data block is that of the key's newest version.
-    #[must_use]
-    pub const fn last_blocks(&self) -> (u64, Option<u64>) {
-        (self.present.finished().len() as u64, self.last_value_block)
     }
 
     /// The bytes that [`TableBuilder::data_bytes`] counts, and that are not written yet.

@@ -217,14 +217,6 @@ impl BlockCache {
         slot.block.as_ref().map(look)
     }
 
-    /// Whether the block is here, and was asked for again after it was read.
-    pub(super) fn is_hot(&self, number: u64, offset: u64) -> bool {
-        let hash = hash(number, offset);
-        let shard = lock(self.shard(hash));
-        let slot = shard.find(hash, number, offset).map(|at| &shard.slots[at as usize]);
-        slot.is_some_and(|slot| slot.uses > 0 || slot.in_main)
-    }
-
     /// Inserts a block that was read for `fetch`. Unless `may_evict` is set, it takes only free
     /// space.
     pub(super) fn insert(

@@ -32,20 +32,20 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 
 /// The id of [`NoFilter`].
-pub const FILTER_NONE: u8 = 0;
+pub(crate) const FILTER_NONE: u8 = 0;
 /// The id of [`BloomPolicy`].
 pub const FILTER_BLOOM: u8 = 1;
 /// The seed of every bloom filter, two SipHash keys. The halves must differ: equal ones make
 /// `h0 = h1` and quadruple the false positives (measured, 0.82 % to 3.3 %).
 pub const BLOOM_SEED: [u8; 32] = *b"BeachDB bloom #0beachdb BLOOM #1";
 /// Bytes before the bitmap.
-pub const BLOOM_HEADER_BYTES: usize = 24;
+pub(crate) const BLOOM_HEADER_BYTES: usize = 24;
 /// The maximum number of probes per lookup. More are not worth their cost.
-pub const MAX_PROBES: u32 = 30;
+pub(crate) const MAX_PROBES: u32 = 30;
 /// The maximum number of bits per key.
 pub const MAX_BITS_PER_KEY: u32 = 64;
 /// Default bits per key: under 1 % false positives with 7 probes.
-pub const DEFAULT_BITS_PER_KEY: u32 = 10;
+pub(crate) const DEFAULT_BITS_PER_KEY: u32 = 10;
 
 /// How filters are built. One value serves many sstables.
 pub trait FilterPolicy: Send + Sync + fmt::Debug {
@@ -219,7 +219,7 @@ impl FilterPolicy for BloomPolicy {
 
 /// A key hash that feeds a hasher its 8 little-endian bytes and nothing else.
 #[derive(Clone, Copy, Debug)]
-pub struct HashedKey(pub u64);
+pub(crate) struct HashedKey(pub u64);
 
 impl Hash for HashedKey {
     fn hash<H: Hasher>(&self, state: &mut H) {

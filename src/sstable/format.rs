@@ -19,9 +19,9 @@ pub const FORMAT_VERSION: u8 = 1;
 /// The format version in the footer of an sstable that has entries of kind
 /// [`Versioned`](ValueKind::Versioned). Programs that do not know them refuse such an sstable, and
 /// report its version.
-pub const FORMAT_VERSION_VERSIONED: u8 = 2;
+pub(crate) const FORMAT_VERSION_VERSIONED: u8 = 2;
 /// The format version in the footer of a dense sstable: one with value blocks and a sequence index.
-pub const FORMAT_VERSION_DENSE: u8 = 3;
+pub(crate) const FORMAT_VERSION_DENSE: u8 = 3;
 /// The format version of a dense sstable that keeps superseded versions in separate blocks.
 pub(super) const FORMAT_VERSION_SECTIONS: u8 = 4;
 /// Bytes before the first block.
@@ -33,15 +33,16 @@ pub const FOOTER_BYTES: usize = 64;
 /// The position of the format version in the footer.
 pub(super) const VERSION_AT: usize = 48;
 /// The smallest length an sstable can have, for a quick answer about short files.
-pub const MIN_FILE_BYTES: u64 = (FILE_HEADER_BYTES + FOOTER_BYTES + 3 * BLOCK_HEADER_BYTES) as u64;
+pub(crate) const MIN_FILE_BYTES: u64 =
+    (FILE_HEADER_BYTES + FOOTER_BYTES + 3 * BLOCK_HEADER_BYTES) as u64;
 /// The compression id of blocks stored as they are.
-pub const COMPRESSION_NONE: u8 = 0;
+pub(crate) const COMPRESSION_NONE: u8 = 0;
 /// The compression id of LZ4 blocks: the length before compression (4 bytes), then what LZ4 made of
 /// the payload.
-pub const COMPRESSION_LZ4: u8 = 1;
+pub(crate) const COMPRESSION_LZ4: u8 = 1;
 /// Longest payload of a data block before compression: one entry with the longest key and value,
 /// and what is around it. A stored length above it is damage, and nothing is allocated for it.
-pub const MAX_DATA_BYTES: usize = {
+pub(crate) const MAX_DATA_BYTES: usize = {
     let single = MAX_KEY_BYTES + MAX_VALUE_BYTES + 64;
     if single > 1 << 20 { single } else { 1 << 20 }
 };
@@ -215,7 +216,7 @@ impl BlockHandle {
 
 /// The file header.
 #[must_use]
-pub fn file_header() -> [u8; FILE_HEADER_BYTES] {
+pub(crate) fn file_header() -> [u8; FILE_HEADER_BYTES] {
     let mut header = [0; FILE_HEADER_BYTES];
     header[..8].copy_from_slice(&MAGIC);
     header[8] = FORMAT_VERSION;
@@ -284,7 +285,7 @@ pub fn decompress(stored: &[u8], offset: u64) -> Result<Vec<u8>, Fault> {
 ///
 /// # Panics
 /// When the payload is 4 GiB or larger.
-pub fn seal_block(block: &mut [u8], block_type: BlockType, compression: u8, offset: u64) {
+pub(crate) fn seal_block(block: &mut [u8], block_type: BlockType, compression: u8, offset: u64) {
     seal(block, block_type.into(), compression, offset);
 }
 
@@ -327,14 +328,6 @@ impl BlockHeader {
 
 /// Checks a whole block (header and payload) that was read from `handle`, and returns how its
 /// payload is stored: only data blocks may be compressed.
-pub fn check_block(
-    block: &[u8],
-    block_type: BlockType,
-    handle: BlockHandle,
-) -> Result<Compression, Fault> {
-    check(block, block_type.into(), handle)
-}
-
 pub(super) fn check(
     block: &[u8],
     TypeByte(byte, what): TypeByte,

@@ -7,7 +7,7 @@ use super::cache::Fetch;
 use super::error::TableError;
 use super::section::Section;
 use super::section_iter::SectionIter;
-use super::table::{BEFORE_ALL_VERSIONS, Table, Wanted};
+use super::table::{BEFORE_ALL_VERSIONS, Table};
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::Head;
 use bytes::Bytes;
@@ -260,12 +260,6 @@ impl TableIter {
     #[inline]
     pub fn load_value(&mut self) -> Result<(), TableError> {
         self.at_mut().load_value()
-    }
-
-    /// What the cache keeps of the entry at the position, because readers have asked for its
-    /// block repeatedly; `None` if they have not.
-    pub fn heat(&mut self) -> Option<Wanted> {
-        self.at_mut().heat()
     }
 
     #[inline]

@@ -33,6 +33,8 @@
 //!
 //! This crate does not name files, sync directories, or know which sstables are live. It also does
 //! not decide what a tombstone hides. The engine does all of that.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 mod block;
 pub mod builder;

@@ -5,10 +5,9 @@
 use super::block::{Block, Cursor};
 use super::cache::Fetch;
 use super::error::{Fault, TableError};
-use super::key_block;
 use super::read_ahead::ReadAhead;
 use super::section::Section;
-use super::table::{Table, Wanted, check_entry};
+use super::table::{Table, check_entry};
 use super::values::{Reference, ValueReader};
 use beachdb_base::internal_key::Head;
 use beachdb_base::key_version::header_len;
@@ -43,8 +42,6 @@ pub(super) struct SectionIter {
     values: ValueReader,
     /// The range of the entry's value in the current value block, once a reference is loaded.
     loaded: Option<Range<usize>>,
-    /// The number of a data block, and the form in which it is hot in the cache, if any.
-    heat: Option<(usize, Option<Wanted>)>,
 }
 
 /// What is known of the block after the one of the position.
@@ -74,7 +71,6 @@ impl SectionIter {
             value_fetch: fetch,
             values: ValueReader::default(),
             loaded: None,
-            heat: None,
         }
     }
 
@@ -309,28 +305,6 @@ impl SectionIter {
 
     fn loaded(&self) -> Range<usize> {
         self.loaded.clone().expect("the value was loaded")
-    }
-
-    pub fn heat(&mut self) -> Option<Wanted> {
-        let (cache, number) = (self.table.cache()?, self.table.number());
-        let of_block = match self.heat {
-            Some((block, heat)) if block == self.block => heat,
-            _ => {
-                let handle = self.table.index.handle(self.block);
-                let forms = [
-                    (handle.offset, Wanted::Value),
-                    (key_block::cache_offset(handle), Wanted::Version),
-                ];
-                forms.into_iter().find(|(at, _)| cache.is_hot(number, *at)).map(|(_, form)| form)
-            }
-        };
-        self.heat = Some((self.block, of_block));
-        of_block?;
-        match self.reference() {
-            Some(value) if cache.is_hot(number, value.cache_offset()) => Some(Wanted::Value),
-            Some(_) => Some(Wanted::Version),
-            None => of_block,
-        }
     }
 
     /// The reference of the entry at the position, if it has a valid one.

@@ -40,7 +40,7 @@ const NEIGHBORS: usize = 15;
 const MIN_BLOCKS_FOR_NEIGHBORS: usize = 128;
 
 /// Called with the user key, trailer, and value of an entry.
-pub type EntryVisitor<'a> = dyn FnMut(&[u8], u64, &[u8]) + 'a;
+pub(crate) type EntryVisitor<'a> = dyn FnMut(&[u8], u64, &[u8]) + 'a;
 
 /// What a lookup needs of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,5 +1,7 @@
 //! What the programs share that speak to a person: text in columns, lines on stderr, man pages, and
 //! completions.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 /// A line on stderr. The standard macro of this name panics if stderr is closed, and the exit code
 /// is lost.

@@ -22,6 +22,8 @@
 //! - No private key reaches a log or an error message: errors name files.
 //!
 //! What it does not do: open sockets, watch files, or decide what a name may do.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 mod client;
 mod explain;

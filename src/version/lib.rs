@@ -2,6 +2,8 @@
 //!
 //! Each commit changes this crate, so cargo compiles all crates that use it again. Only the crates
 //! that define a command line depend on it. The others use `beachdb_base::VERSION`.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 /// The commit of this build, if it was built in a git checkout. In a release build, it ends with
 /// `-dirty` if a source file has uncommitted changes.

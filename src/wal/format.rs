@@ -63,7 +63,7 @@ impl LogKind {
 
     /// The kind with this magic.
     #[must_use]
-    pub fn from_magic(magic: &[u8]) -> Option<Self> {
+    pub(crate) fn from_magic(magic: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.magic() == magic)
     }
 

@@ -36,6 +36,8 @@
 //! What it does not do: it has no thread and no clock (the owner runs the jobs), it takes no lock
 //! on its directory, it does not interpret payloads, and it does not check that indexes are
 //! contiguous.
+//!
+//! This crate is internal to BeachDB. Its API may change in any release.
 
 mod error;
 mod format;

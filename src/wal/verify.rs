@@ -45,8 +45,8 @@ struct Newest {
 }
 
 impl LogCheck {
-    /// Starts a check of the segments that are now in `dir`. The owner needs no data below the index
-    /// `needed_from`.
+    /// Starts a check of the segments that are now in `dir`. The owner needs no data below the
+    /// index `needed_from`.
     pub fn new(
         disk: Arc<dyn Disk>,
         kind: LogKind,

@@ -75,5 +75,5 @@ def add_user_again(cluster: Cluster) -> None:
     admin = cluster.admin
     admin.must("beachctl cert certs --client reader; etcdctl role add readers; etcdctl role grant-permission readers read beach")
     admin.must("etcdctl user add reader --no-password; etcdctl user grant-role reader readers")
-    admin.must(replace(OLDER_UPGRADES["After the upgrade"].block(), {"NAME": "reader", "ROLE": "readers"}))
+    admin.must(replace(OLDER_UPGRADES["Files and users of 0.2.0"].block(), {"NAME": "reader", "ROLE": "readers"}))
     admin.must("beachctl --tls-cert certs/reader.pem --tls-key certs/reader.key get beach")

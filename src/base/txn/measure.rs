@@ -8,7 +8,8 @@ use crate::varint::{len_slice, len_u64};
 type Length = Result<usize, BatchError>;
 
 impl TxnRef<'_> {
-    /// The length or the error of its request as a [large transaction](crate::batch::WriteBatch::large_txn).
+    /// The length or the error of its request as a [large
+    /// transaction](crate::batch::WriteBatch::large_txn).
     pub fn request_bytes(&self) -> Length {
         self.outline.encoded_len(Values(&self.values), true).map(batch_bytes)
     }

@@ -56,7 +56,8 @@ mod yielding;
 pub(crate) use garbage::{Garbage, GarbageSink};
 pub(crate) use job::{CompactJob, Compacted, Fault, Progress};
 pub use picker::Avoided;
-pub use policy::{CompactionOptions, CompactionPolicy, Leveled, Pick, Reason, Shape};
+pub use policy::{CompactionOptions, Reason, Shape};
+pub(crate) use policy::{CompactionPolicy, Leveled, Pick};
 pub use pressure::{MAX_WRITE_STALL_NS, Pressure, StallReason};
 pub(crate) use reclaim::Survey;
 

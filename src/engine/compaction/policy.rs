@@ -80,13 +80,13 @@ pub const FAN_OUT: u64 = 10;
 pub const BOTTOM: u8 = MAX_LEVELS - 1;
 /// The most data, in sstables, that an output may overlap in the level below its own. More overlap
 /// would make the output's own compaction too large.
-pub const MAX_GRANDPARENT_TABLES: u64 = 10;
+pub(crate) const MAX_GRANDPARENT_TABLES: u64 = 10;
 /// The most level-0 sstables in one compaction, as a multiple of [`CompactionOptions::l0_tables`].
-pub const MAX_L0_TABLES: usize = 4;
+pub(crate) const MAX_L0_TABLES: usize = 4;
 /// The most sstables that one edit drops because range deletes hide all their entries. On a full
 /// disk, the edit must fit into the space that the manifest already has. Also, the event loop
 /// searches all sstables for each dropped one.
-pub const MAX_COVERED_TABLES: usize = 64;
+pub(crate) const MAX_COVERED_TABLES: usize = 64;
 /// An sstable above the bottom level is picked if at least one in this many entries is a tombstone.
 const TOMBSTONE_SHARE: u64 = 2;
 /// The same in the bottom level, where it is rewritten.
@@ -144,7 +144,7 @@ pub enum Reason {
 
 /// A compaction to do.
 #[derive(Clone, Debug)]
-pub struct Pick {
+pub(crate) struct Pick {
     /// Why the compaction was picked.
     pub reason: Reason,
     /// The level of `upper`.
@@ -176,7 +176,7 @@ impl Pick {
 
     /// Whether a manifest edit is enough, so that no sstable is read or written.
     #[must_use]
-    pub const fn is_edit(&self) -> bool {
+    pub(crate) const fn is_edit(&self) -> bool {
         self.moves || self.drops
     }
 }
@@ -207,7 +207,7 @@ pub struct View<'a> {
 }
 
 /// Decides what is compacted next.
-pub trait CompactionPolicy: Send + Sync + fmt::Debug {
+pub(crate) trait CompactionPolicy: Send + Sync + fmt::Debug {
     /// Sizes, targets, scores, and debt of `version`.
     fn shape(&self, version: &Version, options: &CompactionOptions) -> Shape;
     /// The next compaction, or `None` if none is due.
@@ -242,7 +242,7 @@ pub struct Shape {
 
 /// Leveled compaction: each level has a target size, and passes its excess to a deeper level.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Leveled;
+pub(crate) struct Leveled;
 
 impl CompactionPolicy for Leveled {
     fn shape(&self, version: &Version, options: &CompactionOptions) -> Shape {

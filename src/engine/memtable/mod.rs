@@ -26,7 +26,8 @@
 //! `tree.rs`). Its inline prefixes skip what the keys of a node have in common, because keys such
 //! as `user:000…` would otherwise all compare as equal.
 //!
-//! `cargo run --release -p beach-loadgen --example memtable_bench` measures inserts, gets, scans, and memory.
+//! `cargo run --release -p beach-loadgen --example memtable_bench` measures inserts, gets, scans,
+//! and memory.
 mod arena;
 mod tree;
 
@@ -296,7 +297,7 @@ impl<M: Deref<Target = Memtable>> MemIter<M> {
 impl<'a> MemIter<&'a Memtable> {
     /// The current entry, which stays valid for as long as the memtable is borrowed.
     #[must_use]
-    pub fn entry_ref(&self) -> Option<EntryRef<'a>> {
+    pub(crate) fn entry_ref(&self) -> Option<EntryRef<'a>> {
         let memtable: &'a Memtable = self.memtable;
         memtable.entry(self.cursor)
     }

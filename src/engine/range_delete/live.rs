@@ -30,7 +30,7 @@ impl RangeDelete {
     /// Whether the sstable may hold a version that this range delete hides, judging by its
     /// metadata.
     #[must_use]
-    pub fn may_hide_in(&self, sstable: &TableMeta) -> bool {
+    pub(crate) fn may_hide_in(&self, sstable: &TableMeta) -> bool {
         sstable.smallest_seq < self.seq
             && sstable.cleared_to < self.seq
             && sstable.overlaps(&self.start, self.end())
@@ -85,7 +85,7 @@ impl RangeDeletes {
     /// Whether a range delete up to `horizon` may hide something in the sstable, which makes the
     /// sstable worth rewriting.
     #[must_use]
-    pub fn wants_clearing(&self, sstable: &TableMeta, horizon: u64) -> bool {
+    pub(crate) fn wants_clearing(&self, sstable: &TableMeta, horizon: u64) -> bool {
         let from = sstable.smallest_seq.max(sstable.cleared_to) + 1;
         if from > horizon {
             return false;
@@ -97,7 +97,7 @@ impl RangeDeletes {
     /// Whether the range deletes up to `horizon` hide the whole sstable from readers at or after
     /// `horizon`. It uses only metadata, so it can return false for an sstable that is all hidden.
     #[must_use]
-    pub fn hide_all_of(&self, sstable: &TableMeta, horizon: u64) -> bool {
+    pub(crate) fn hide_all_of(&self, sstable: &TableMeta, horizon: u64) -> bool {
         let Some(first) = self.fragments_through(&sstable.smallest_key).checked_sub(1) else {
             return false;
         };

@@ -21,9 +21,9 @@ use beachdb_base::limits::{MAX_FILE_NUMBER, MAX_SNAPSHOT_BODY_BYTES};
 use beachdb_base::{LogIndex, SequenceNumber, Term, checksum, varint};
 
 /// The first bytes of a description.
-pub const SNAPSHOT_MAGIC: [u8; 4] = *b"BSNP";
+pub(crate) const SNAPSHOT_MAGIC: [u8; 4] = *b"BSNP";
 /// The newest format version this code writes and reads.
-pub const SNAPSHOT_VERSION: u8 = KEYLESS_VERSION + SHARED_STEP;
+pub(crate) const SNAPSHOT_VERSION: u8 = KEYLESS_VERSION + SHARED_STEP;
 /// The format version without levels, clearing, and range deletes.
 const PLAIN_VERSION: u8 = 1;
 /// The format version with all fields.
@@ -120,7 +120,7 @@ impl SnapshotBody {
 
     /// The same without the first and last keys of its sstables.
     #[must_use]
-    pub fn keyless(state: &State) -> Self {
+    pub(crate) fn keyless(state: &State) -> Self {
         let sstables = state.tables.values().map(|sstable| TableMeta {
             smallest_key: Vec::new(),
             largest_key: Vec::new(),

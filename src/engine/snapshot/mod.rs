@@ -50,7 +50,7 @@ mod install;
 mod unflushed;
 mod unpack;
 
-pub use body::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION, SnapshotBody, SnapshotBodyError};
+pub use body::{SnapshotBody, SnapshotBodyError};
 pub(super) use install::{Incoming, Staged};
 pub use install::{InstallFault, SnapshotFiles, WriteJob};
 pub use unflushed::UnflushedSnapshot;

@@ -42,7 +42,7 @@ impl OpKind {
     /// Whether it changes the disk. Only these are numbered: crashing before a read and crashing
     /// before the next change leave the same disk.
     #[must_use]
-    pub const fn is_change(self) -> bool {
+    pub(crate) const fn is_change(self) -> bool {
         !matches!(self, Self::Open | Self::List | Self::Read | Self::Stat)
     }
     /// The word in an [`IoError`](crate::IoError), the same as the real disk's.

@@ -2,7 +2,7 @@
 
 use super::users::{BOB, ROOT, ask, code, guarded};
 use super::*;
-use crate::FEATURE_SESSION_SHARES;
+use crate::types::FEATURE_SESSION_SHARES;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::new_history::NewHistory;
 use beachdb_env::Lane;

@@ -2,7 +2,8 @@
 //! memory.
 
 use super::*;
-use crate::testing::txn_model::{Keys, TxnModel, TxnSource};
+use crate::testing::TxnSource;
+use crate::testing::txn_model::{Keys, TxnModel};
 use crate::{FEATURE_LEASES, SliceRange};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::KeysChange;

@@ -4,7 +4,8 @@
 
 use super::*;
 use crate::EntryOutcome;
-use crate::testing::txn_model::{TxnModel, TxnSource};
+use crate::testing::TxnSource;
+use crate::testing::txn_model::TxnModel;
 use beachdb_base::access::{AccessChange, Rights};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind};

@@ -26,14 +26,12 @@ use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::trace::StageStats;
-use beachdb_base::{
-    ClusterUid, LogIndex, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
-};
+use beachdb_base::{ClusterUid, LogIndex, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber};
 use beachdb_engine::Engine;
 use beachdb_env::Env;
 use beachdb_proto as proto;
 use beachdb_proto::{Command, Notice, Pulse, Refusal, Survey, SurveyReply};
-use beachdb_raft::{LogStore, Raft, Role};
+use beachdb_raft::{Raft, Role};
 use beachdb_raft_log::RaftLog;
 use router::Router;
 use std::any::Any;
@@ -43,10 +41,6 @@ mod describe;
 mod lost_directory;
 mod report;
 pub(crate) mod router;
-
-/// With at most this many requests in the queue, the event loop polls for a short time for the
-/// completion of their log group. With more, it sleeps.
-const FEW_REQUESTS: u64 = 4;
 
 /// A replica, and the features that serve its clients and operators.
 pub struct Node {
@@ -423,13 +417,6 @@ impl Node {
         report::members(&self.router.cx.replica)
     }
 
-    /// The membership at the last durable state of the machine, and the entry that set it: a
-    /// snapshot carries it.
-    #[must_use]
-    pub fn durable_membership(&self) -> Option<&(LogIndex, Membership)> {
-        self.router.cx.replica.durable_membership()
-    }
-
     /// Checks the rights for a command that the driver answers without the node.
     pub fn authorize(&mut self, conn: u64, command: &Command<'_>) -> Result<(), Refusal> {
         let arrival = Arrival::new(conn, self.router.cx.identify(conn, command.user), command);
@@ -562,12 +549,6 @@ impl Node {
         !self.router.cx.replica.rows().regions().range().is_whole()
     }
 
-    /// Whether a client has raised an alarm, so that puts are refused.
-    #[must_use]
-    pub fn has_alarm(&self) -> bool {
-        self.router.cx.replica.rows().alarms().is_raised()
-    }
-
     /// Takes what the driver knows about the regions of its process.
     pub fn set_neighbors(&mut self, neighbors: Neighbors) {
         self.router.cx.replica.neighbors = neighbors;
@@ -589,20 +570,6 @@ impl Node {
     #[must_use]
     pub fn key_counts(&self) -> beachdb_base::usage::KeyCounts {
         self.router.cx.replica.key_counts()
-    }
-
-    /// The number of the log group for which at most four requests wait. `None`: no group is in
-    /// flight, more requests wait, or there are other members.
-    ///
-    /// A driver may busy-wait for this group. `beachd` sleeps, because polling costs a core.
-    #[must_use]
-    pub fn few_wait_for_log(&self) -> Option<u64> {
-        let Context { replica, admission, .. } = &self.router.cx;
-        let has_others = replica.raft().membership().members().nth(1).is_some();
-        if has_others || admission.queue().requests > FEW_REQUESTS {
-            return None;
-        }
-        replica.log().in_flight()
     }
 
     /// The role.

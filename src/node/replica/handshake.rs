@@ -541,7 +541,7 @@ pub fn check_version(peer: NodeId, features: u64) -> Result<(), String> {
 /// Whether two nodes may exchange messages: they are in the same cluster, or one of them is blank
 /// and in none. Each argument has a node's cluster uid, and whether the node is blank.
 #[must_use]
-pub fn may_meet(one: (ClusterUid, bool), other: (ClusterUid, bool)) -> bool {
+pub(crate) fn may_meet(one: (ClusterUid, bool), other: (ClusterUid, bool)) -> bool {
     let is_free = |(cluster, is_blank): (ClusterUid, bool)| cluster.is_none() && is_blank;
     one.0 == other.0 || is_free(one) || is_free(other)
 }

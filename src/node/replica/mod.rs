@@ -80,7 +80,8 @@ pub mod snapshots;
 mod sole_voter;
 pub mod step;
 
-/// The parts from which a node is built. [`Node::open`](crate::Node::open) builds one from a data directory.
+/// The parts from which a node is built. [`Node::open`](crate::Node::open) builds one from a data
+/// directory.
 pub(crate) struct Parts {
     /// The cluster's name, the node's number, and its incarnation.
     pub identity: Identity,
@@ -1052,7 +1053,7 @@ impl Replica {
     }
 
     #[cfg(test)]
-    pub const fn peers_mut(&mut self) -> &mut Peers {
+    pub(crate) const fn peers_mut(&mut self) -> &mut Peers {
         &mut self.peers
     }
 
@@ -1206,7 +1207,7 @@ impl Replica {
     }
 
     #[cfg(test)]
-    pub const fn parts_mut(&mut self) -> (&mut Core, &mut Sender, &mut Space) {
+    pub(crate) const fn parts_mut(&mut self) -> (&mut Core, &mut Sender, &mut Space) {
         (&mut self.core, &mut self.sender, &mut self.space)
     }
 

@@ -4,7 +4,8 @@
 //! an empty one at the same address. Without an offset, it could share its id with a new session,
 //! and the writes of one would count as retries of the other's.
 //!
-//! The entry is a MEMBERSHIP with the same members and a [`NewHistory`]. It follows no gap in the terms, so it skips no revisions.
+//! The entry is a MEMBERSHIP with the same members and a [`NewHistory`]. It follows no gap in the
+//! terms, so it skips no revisions.
 //!
 //! Invariant: the entry precedes the first registration in the leader's log. So every replica that
 //! applies the registration has the offset, even after a change of leaders.

@@ -12,6 +12,7 @@ use beachdb_raft::Message;
 use std::collections::BTreeMap;
 
 /// Rounds of delivery after which a cluster that never becomes idle is reported.
+#[cfg(test)]
 const SETTLE_ROUNDS_MAX: usize = 100_000;
 
 /// How the nodes of a cluster meet.
@@ -198,7 +199,8 @@ impl SimCluster {
     }
 
     /// Delivers the announcements of the first members. Returns whether any arrived.
-    pub fn deliver_begins(&mut self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn deliver_begins(&mut self) -> bool {
         let mut has_delivered = false;
         for node in self.running() {
             let from = self.node(node).replica();
@@ -214,7 +216,8 @@ impl SimCluster {
 
     /// Runs the nodes and delivers their messages until all are idle. No time passes. A message
     /// arrives only if `network` returns it.
-    pub fn settle_with(&mut self, network: &mut dyn FnMut(Message) -> Option<Message>) {
+    #[cfg(test)]
+    pub(crate) fn settle_with(&mut self, network: &mut dyn FnMut(Message) -> Option<Message>) {
         for _ in 0..SETTLE_ROUNDS_MAX {
             let sent = self.run_nodes();
 

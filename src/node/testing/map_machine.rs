@@ -42,7 +42,7 @@ use std::sync::Arc;
 ///
 /// A range delete is a tombstone on every key of its range. Its bounds are in `RANGE_DELETES`.
 #[derive(Clone, Debug, Default)]
-pub struct MapMachine {
+pub(crate) struct MapMachine {
     content: Content,
     /// The content at the last flush or install.
     durable: Arc<Content>,
@@ -93,13 +93,13 @@ impl MapMachine {
 
     /// Empty, and every read is a job, as if everything were on the disk.
     #[must_use]
-    pub fn with_reads_on_disk() -> Self {
+    pub(crate) fn with_reads_on_disk() -> Self {
         Self { reads_on_disk: true, ..Self::new() }
     }
 
     /// Empty; flushes and snapshots are jobs of these lanes.
     #[must_use]
-    pub fn with_jobs(jobs: Arc<dyn Jobs>) -> Self {
+    pub(crate) fn with_jobs(jobs: Arc<dyn Jobs>) -> Self {
         Self { lanes: Some(Lanes(jobs)), ..Self::new() }
     }
 
@@ -129,12 +129,12 @@ impl MapMachine {
     }
 
     /// Sets whether there is room for writes.
-    pub const fn set_room(&mut self, room: bool) {
+    pub(crate) const fn set_room(&mut self, room: bool) {
         self.room = room;
     }
 
     /// Sets how much writers should be slowed down.
-    pub const fn set_pressure(&mut self, pressure: Pressure) {
+    pub(crate) const fn set_pressure(&mut self, pressure: Pressure) {
         self.pressure = pressure;
     }
 

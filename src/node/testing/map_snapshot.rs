@@ -80,7 +80,7 @@ impl Content {
     }
 
     /// Adds the versions of a stream; `None` if it is malformed.
-    pub fn decode_stream(mut self, mut input: &[u8]) -> Option<Self> {
+    pub(crate) fn decode_stream(mut self, mut input: &[u8]) -> Option<Self> {
         while !input.is_empty() {
             let key = take_slice(&mut input)?;
             let mut versions = Vec::new();

@@ -1,7 +1,8 @@
 //! Transactions through a node: results, retries, limits, and what waits for the disk.
 
 use super::*;
-use crate::testing::txn_model::{TxnModel, TxnSource};
+use crate::testing::TxnSource;
+use crate::testing::txn_model::TxnModel;
 use beachdb_base::batch::BatchError;
 use beachdb_base::limits::{MAX_TXN_RANGE_KEYS, READ_TURN_BYTES};
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn, TxnOp, TxnResult};

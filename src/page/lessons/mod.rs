@@ -38,9 +38,6 @@ pub struct Lesson {
     script: fn(&str) -> Recording,
 }
 
-/// The lessons that run a cluster, the easiest first. [`Lesson::all`] also has the others.
-pub const LESSONS: [Lesson; 4] = [ELECTION, SPLIT_VOTE, FIGURE_8, TORN_LOG];
-
 const TORN_LOG: Lesson = Lesson {
     name: "torn-log",
     title: "A torn log",

@@ -21,7 +21,7 @@ pub struct Topic {
 }
 
 /// All commands, with the basic ones first.
-pub const TOPICS: [Topic; 18] = [
+pub(crate) const TOPICS: [Topic; 18] = [
     Topic {
         word: "PUT",
         alias: "SET",

@@ -7,7 +7,7 @@ use crate::frame::{self, EncodeTooLarge, HEADER_BYTES, parse_header};
 use bytes::Bytes;
 
 /// The opcode.
-pub const REPORT_OPCODE: u8 = 0x51;
+pub(crate) const REPORT_OPCODE: u8 = 0x51;
 
 /// A frame with [`REPORT_OPCODE`].
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -37,7 +37,7 @@ use std::collections::BTreeMap;
 
 /// What the checker may know about a replica.
 #[derive(Clone, Copy)]
-pub struct ReplicaView<'a> {
+pub(crate) struct ReplicaView<'a> {
     pub id: ReplicaId,
     /// `None`: it is down.
     pub up: Option<Up<'a>>,
@@ -97,7 +97,7 @@ impl Checker {
     }
 
     /// How many terms had a leader.
-    pub fn terms_led(&self) -> usize {
+    pub(crate) fn terms_led(&self) -> usize {
         self.leaders.len()
     }
 
@@ -235,7 +235,7 @@ impl Checker {
     }
 
     /// A replica was told to apply up to `through`.
-    pub fn handed_out(&self, seen: ReplicaView<'_>, through: LogIndex) {
+    pub(crate) fn handed_out(&self, seen: ReplicaView<'_>, through: LogIndex) {
         let id = seen.id;
         let held = seen.log.term(through);
         let durable = held.is_none_or(|term| seen.has_durably(through, term));
@@ -310,12 +310,12 @@ impl Checker {
     }
 
     /// A read was given to a replica.
-    pub fn read_began(&mut self, id: ReplicaId, read: ReadId) {
+    pub(crate) fn read_began(&mut self, id: ReplicaId, read: ReadId) {
         self.reads.insert((id, read), self.committed());
     }
 
     /// A read may be answered at `index`.
-    pub fn read_ready(&mut self, id: ReplicaId, read: ReadId, index: LogIndex) {
+    pub(crate) fn read_ready(&mut self, id: ReplicaId, read: ReadId, index: LogIndex) {
         let began = self.reads.remove(&(id, read));
         let began = began.unwrap_or_else(|| panic!("{id} answers {read:?} twice or unasked"));
         assert!(index >= began, "stale read: {id} at {index}, but {began} was committed before");
@@ -324,7 +324,7 @@ impl Checker {
     }
 
     /// How many reads were answered.
-    pub fn reads_answered(&self) -> u64 {
+    pub(crate) fn reads_answered(&self) -> u64 {
         self.answered
     }
 
@@ -335,7 +335,7 @@ impl Checker {
     }
 
     /// Reads that nobody has answered.
-    pub fn reads_open(&self) -> usize {
+    pub(crate) fn reads_open(&self) -> usize {
         self.reads.len()
     }
 

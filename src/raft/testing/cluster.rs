@@ -188,7 +188,7 @@ impl Cluster {
     }
 
     /// Gives a replica another log and hard state, as if it had lived before; all of it durable.
-    pub fn set_log(&mut self, node: NodeId, terms: &[u64], hard_state: HardState) {
+    pub(crate) fn set_log(&mut self, node: NodeId, terms: &[u64], hard_state: HardState) {
         let membership = (LogIndex::ZERO, self.first.clone());
         let entries = (1..).zip(terms).map(|(index, term)| crate::Entry {
             index: LogIndex(index),
@@ -490,7 +490,7 @@ impl Cluster {
     }
 
     /// Sends the piece that has no answer yet once more.
-    pub fn resend(&mut self, node: NodeId, to: ReplicaId) {
+    pub(crate) fn resend(&mut self, node: NodeId, to: ReplicaId) {
         self.chunk(node, to, true);
         self.drain(node);
     }
@@ -636,14 +636,14 @@ impl Cluster {
     }
 
     /// Hands over what is in flight of this kind.
-    pub fn deliver_kind(&mut self, kind: &str) {
+    pub(crate) fn deliver_kind(&mut self, kind: &str) {
         for message in self.take(|m| show::body_name(&m.body) == kind) {
             self.hand_over(message);
         }
     }
 
     /// Loses what is in flight of this kind to or from `node`.
-    pub fn drop_kind(&mut self, node: NodeId, kind: &str) {
+    pub(crate) fn drop_kind(&mut self, node: NodeId, kind: &str) {
         let with = |m: &Message| m.from.node == node || m.to.node == node;
         drop(self.take(|m| with(m) && show::body_name(&m.body) == kind));
     }
@@ -685,7 +685,7 @@ impl Cluster {
     }
 
     /// The same, but messages that fit are not delivered; they are in `lost`.
-    pub fn settle_but(&mut self, fits: impl Fn(&Message) -> bool) {
+    pub(crate) fn settle_but(&mut self, fits: impl Fn(&Message) -> bool) {
         self.lost.clear();
         for _ in 0..100_000 {
             if let Some(message) = self.wire.pop_front() {
@@ -704,7 +704,7 @@ impl Cluster {
     }
 
     /// In each round, `node` reaches its next deadline, and everything settles.
-    pub fn run_rounds(&mut self, node: NodeId, rounds: usize) {
+    pub(crate) fn run_rounds(&mut self, node: NodeId, rounds: usize) {
         for _ in 0..rounds {
             self.tick(node);
             self.settle();
@@ -712,7 +712,7 @@ impl Cluster {
     }
 
     /// Advances all clocks in steps of 10 ms. Everything settles after each step.
-    pub fn run_ms(&mut self, ms: u64) {
+    pub(crate) fn run_ms(&mut self, ms: u64) {
         for _ in 0..ms / 10 {
             for node in self.up() {
                 let replica = self.node_mut(node);
@@ -738,7 +738,7 @@ impl Cluster {
     }
 
     /// Starts the new replica `node`, and lets `leader` propose it as a learner.
-    pub fn add_learner(&mut self, leader: NodeId, node: NodeId) {
+    pub(crate) fn add_learner(&mut self, leader: NodeId, node: NodeId) {
         self.join(node);
         self.step(leader, Event::ProposeChange(Change::AddLearner(self.learner(node))));
     }

@@ -104,14 +104,14 @@ impl Contents {
 }
 
 /// The membership that an entry sets, if it is that kind of entry.
-pub fn membership_in(entry: &Entry) -> Option<Membership> {
+pub(crate) fn membership_in(entry: &Entry) -> Option<Membership> {
     let membership = Membership::from_entry(&entry.payload)?;
     Some(membership.expect("a membership entry in a log was checked on its way in"))
 }
 
 /// A log in memory whose writes become durable when the test completes them.
 #[derive(Clone, Debug, Default)]
-pub struct DiskLog {
+pub(crate) struct DiskLog {
     /// Everything that was submitted.
     pub view: Contents,
     /// What a restart finds.
@@ -160,7 +160,7 @@ impl DiskLog {
     }
 
     /// Completes the persists up to `io`, and what stands before them.
-    pub fn sync_to(&mut self, io: IoId) {
+    pub(crate) fn sync_to(&mut self, io: IoId) {
         while let Some(record) = self.queue.pop_front() {
             let done = matches!(record, Record::End(id) if id >= io);
             self.durable.take(record);
@@ -171,7 +171,7 @@ impl DiskLog {
     }
 
     /// Completes what stands in the queue after the last persist: a reset.
-    pub fn sync_rest(&mut self) {
+    pub(crate) fn sync_rest(&mut self) {
         for record in self.queue.drain(..) {
             self.durable.take(record);
         }
@@ -199,7 +199,7 @@ impl DiskLog {
     }
 
     /// Whether (index, term) is in the durable log or what it was built from.
-    pub fn holds_durably(&self, index: LogIndex, term: Term) -> bool {
+    pub(crate) fn holds_durably(&self, index: LogIndex, term: Term) -> bool {
         index < self.durable.baseline.0 || self.durable.term(index) == Some(term)
     }
 

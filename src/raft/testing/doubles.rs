@@ -5,7 +5,7 @@ use beachdb_env::{Completion, Job, JobId, Jobs, Lane};
 use std::time::Duration;
 
 /// For a log whose persists are durable when the test says so: it starts no job.
-pub struct NoJobs;
+pub(crate) struct NoJobs;
 
 impl Jobs for NoJobs {
     fn submit(&self, lane: Lane, _job: Job) -> JobId {

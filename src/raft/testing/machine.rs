@@ -71,7 +71,7 @@ pub struct Transfer {
 
 /// The follower's end.
 #[derive(Clone, Debug)]
-pub struct Receiving {
+pub(crate) struct Receiving {
     pub transfer: u64,
     pub meta: Arc<SnapshotMeta>,
     /// Bytes that it has.

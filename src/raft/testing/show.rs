@@ -47,7 +47,7 @@ fn entries(all: &[Entry]) -> String {
 }
 
 /// The kind of a message.
-pub fn body_name(body: &Body) -> &'static str {
+pub(crate) fn body_name(body: &Body) -> &'static str {
     match body {
         Body::PreVote { .. } => "pre-vote",
         Body::PreVoteReply { .. } => "pre-vote-reply",

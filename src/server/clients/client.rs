@@ -37,7 +37,7 @@ impl ReadSizes {
 
 slotmap::new_key_type! {
     /// Names a connection: slot and generation.
-    pub struct ClientKey;
+    pub(crate) struct ClientKey;
 }
 
 impl ClientKey {

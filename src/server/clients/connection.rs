@@ -242,7 +242,7 @@ impl Connection {
 
     /// Refuses a client that does not use TLS on a port that requires it. The error is in the
     /// client's protocol, which is recognized from `fresh`.
-    pub fn ask_for_tls(&mut self, now: Nanos, fresh: &[u8]) {
+    pub(crate) fn ask_for_tls(&mut self, now: Nanos, fresh: &[u8]) {
         if self.common.closing {
             return;
         }
@@ -465,7 +465,7 @@ impl Connection {
     }
 
     /// Takes no further input. The connection is finished after its last reply is sent.
-    pub fn close_gently(&mut self) {
+    pub(crate) fn close_gently(&mut self) {
         self.common.closing = true;
         self.input.clear();
         if self.etcd().is_some() {
@@ -476,7 +476,7 @@ impl Connection {
     /// Whether the loop should serve this connection again in the same turn. Never for etcd's API,
     /// whose ready responses are sent first.
     #[must_use]
-    pub fn wants_another_round(&self) -> bool {
+    pub(crate) fn wants_another_round(&self) -> bool {
         self.etcd().is_none() && self.can_resume()
     }
 
@@ -557,7 +557,7 @@ impl Connection {
     }
 
     /// Whether the client uses etcd's API.
-    pub fn speaks_etcd(&self) -> bool {
+    pub(crate) fn speaks_etcd(&self) -> bool {
         matches!(self.protocol, Protocol::Etcd(_) | Protocol::Ended(Wire::Http))
     }
 
@@ -571,25 +571,9 @@ impl Connection {
         now.since(self.active_at)
     }
 
-    /// The cost of its input: the held bytes, times the age of the incomplete request in
-    /// nanoseconds.
-    pub fn input_cost(&self, now: Nanos) -> u64 {
-        let age = match self.etcd() {
-            // An old watch is normal, so every such connection counts as one second old.
-            Some(_) => 1_000_000_000,
-            None => now.since(self.input.partial_since().unwrap_or(now)),
-        };
-        cost(self.held_bytes(), age)
-    }
-
     /// Unsent replies.
     pub fn output(&self) -> &Output {
         &self.common.output
-    }
-
-    /// The cost of its output: the bytes, times the nanoseconds since the client last took some.
-    pub fn output_cost(&self, now: Nanos) -> u64 {
-        cost(self.common.output.held_bytes(), now.since(self.common.taken_at))
     }
 
     /// Unsent replies, for sending. After it has sent some, the caller calls [`Connection::taken`].
@@ -626,29 +610,29 @@ impl Connection {
 
     /// When the connection was last active, if no request is in flight and the client has taken all
     /// replies.
-    pub fn idle_since(&self) -> Option<Nanos> {
+    pub(crate) fn idle_since(&self) -> Option<Nanos> {
         (!self.is_busy() && self.common.output.is_empty()).then_some(self.active_at)
     }
 
     /// Whether the client has closed its sending side.
-    pub fn input_ended(&self) -> bool {
+    pub(crate) fn input_ended(&self) -> bool {
         self.common.input_ended
     }
 
     /// Whether the client has taken no bytes for too long. It is meaningful only while some are
     /// unsent.
-    pub fn is_deaf(&self, now: Nanos, timeouts: Timeouts) -> bool {
+    pub(crate) fn is_deaf(&self, now: Nanos, timeouts: Timeouts) -> bool {
         now.since(self.common.taken_at) > timeouts.frame
     }
 
     /// Bytes of the client wait in its socket for their turn. This delay does not count against the
     /// client.
-    pub fn left_waiting(&mut self, now: Nanos) {
+    pub(crate) fn left_waiting(&mut self, now: Nanos) {
         self.input.note_pause(now);
     }
 
     /// Gives the incomplete request `ns` more time.
-    pub fn excuse_delay(&mut self, now: Nanos, ns: u64) {
+    pub(crate) fn excuse_delay(&mut self, now: Nanos, ns: u64) {
         self.input.excuse_delay(now, ns);
     }
 
@@ -713,7 +697,7 @@ impl Connection {
 
     /// Ends the connection if it holds an incomplete request, and returns whether it did. This
     /// frees input that cannot be skipped, such as a text line.
-    pub fn refuse_partial(&mut self, now: Nanos) -> bool {
+    pub(crate) fn refuse_partial(&mut self, now: Nanos) -> bool {
         let is_waiting = self.input.is_starved() || self.etcd().is_some();
         let is_partial = is_waiting && !self.common.closing && self.held_bytes() > 0;
         if is_partial {
@@ -871,12 +855,6 @@ impl Connection {
             self.close_gently();
         }
     }
-}
-
-/// Multiplies a size by an age. Among two of the same age, the larger one costs more, even at
-/// age 0.
-fn cost(bytes: usize, ns: u64) -> u64 {
-    (bytes as u64).saturating_mul(ns.saturating_add(1))
 }
 
 #[cfg(test)]

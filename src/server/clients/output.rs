@@ -136,7 +136,7 @@ impl Output {
 
     /// Calls `finish` with each followed request whose reply was sent since the last call. Its time
     /// ends `at` this moment.
-    pub fn each_replied(&mut self, at: Nanos, mut finish: impl FnMut(&RequestRecord)) {
+    pub(crate) fn each_replied(&mut self, at: Nanos, mut finish: impl FnMut(&RequestRecord)) {
         let sent = self.followed.partition_point(|(end, _)| *end <= self.total_sent);
         for (_, request) in self.followed.range_mut(..sent) {
             request.path.until(Stage::Flush, at);

@@ -287,7 +287,7 @@ impl Stream for OsStream {
 
 /// Connections on loopback: the server's end, which is not registered, and the client's end.
 #[cfg(test)]
-pub fn connected_pairs(count: usize) -> (Vec<Box<dyn Stream>>, Vec<std::net::TcpStream>) {
+pub(crate) fn connected_pairs(count: usize) -> (Vec<Box<dyn Stream>>, Vec<std::net::TcpStream>) {
     let poll = OsNetwork::new(false).unwrap().poll;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let connect = |_| {

@@ -17,7 +17,7 @@ mod ring;
 /// Other systems have no io_uring.
 #[cfg(not(target_os = "linux"))]
 mod ring {
-    pub enum Ring {}
+    pub(crate) enum Ring {}
 
     impl Ring {
         pub fn open() -> std::io::Result<Self> {

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// The default name in the certificates of nodes. It is not an address, because the address of a
 /// node can change.
-pub const PEER_NAME: &str = NODE_NAME;
+pub(crate) const PEER_NAME: &str = NODE_NAME;
 
 /// The time between two comparisons of the files.
 const POLL_NS: u64 = 1_000_000_000;
@@ -105,7 +105,7 @@ impl PeerTls {
     }
 
     /// For a connection to the node at `endpoint`, `HOST:PORT`.
-    pub fn connect_to(&self, endpoint: &str) -> Result<Session, String> {
+    pub(crate) fn connect_to(&self, endpoint: &str) -> Result<Session, String> {
         self.client.connect(endpoint).map_err(|e| e.to_string())
     }
 }
@@ -129,7 +129,7 @@ impl Certificates {
     }
 
     /// Logs the certificates that have expired or will expire soon. `now` counts from 1970.
-    pub fn warn_of_expiry(&self, now: Duration) {
+    pub(crate) fn warn_of_expiry(&self, now: Duration) {
         for (level, line) in self.expiry_warnings(now) {
             log::log!(level, "{line}");
         }
@@ -239,7 +239,7 @@ struct Fingerprints {
 
 /// The certificates of the client port, its unfinished handshakes, and the jobs that reload all
 /// certificates.
-pub struct TlsConfig {
+pub(crate) struct TlsConfig {
     files: TlsFiles,
     options: TlsOptions,
     disk: Arc<dyn Disk>,
@@ -264,7 +264,7 @@ impl TlsConfig {
     }
 
     /// Whether clients must use TLS.
-    pub const fn is_on_for_clients(&self) -> bool {
+    pub(crate) const fn is_on_for_clients(&self) -> bool {
         self.client.is_some()
     }
 
@@ -331,7 +331,7 @@ impl TlsConfig {
     }
 
     /// Starts a job that reads the files again, if there are any.
-    pub fn read_again(&mut self, jobs: &dyn Jobs) {
+    pub(crate) fn read_again(&mut self, jobs: &dyn Jobs) {
         if self.files != TlsFiles::default() {
             self.read(jobs, true);
         }

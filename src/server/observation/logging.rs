@@ -118,7 +118,7 @@ impl Logging {
     }
 
     /// Replaces the filter. `check` must have accepted it.
-    pub fn set_filter(&self, filter: &str) {
+    pub(crate) fn set_filter(&self, filter: &str) {
         let logger = logger(filter, &self.0.lines);
         let most = logger.filter();
         *self.0.logger.write().unwrap_or_else(PoisonError::into_inner) = logger;

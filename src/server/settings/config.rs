@@ -57,7 +57,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 /// File descriptors that are not connections: listeners, epoll, log segments, sstables.
-pub const RESERVED_DESCRIPTORS: u64 = 1_024;
+pub(crate) const RESERVED_DESCRIPTORS: u64 = 1_024;
 
 /// The hidden flag that marks a command line as a translation of etcd's flags.
 pub(crate) const TRANSLATED: &str = "translated-from-etcd";

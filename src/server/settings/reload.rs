@@ -36,7 +36,7 @@ impl Reloader {
 
     /// A copy for the loop of another region, which reads the file separately.
     #[must_use]
-    pub fn for_another_loop(&self) -> Self {
+    pub(crate) fn for_another_loop(&self) -> Self {
         Self::new(self.given.clone(), self.config.clone(), self.logging.clone(), self.disk())
     }
 

@@ -30,7 +30,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The engine as a state machine. It flushes when a memtable is full, or the log is large.
-pub struct EngineMachine {
+pub(crate) struct EngineMachine {
     engine: Engine,
     flush_started_at: Nanos,
     /// The number of freezes that were added to `frozen` so far.

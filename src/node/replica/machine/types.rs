@@ -39,7 +39,7 @@ impl<T: 'static> Lookup<T> {
 }
 
 /// A read that blocks on the disk.
-pub type DiskRead<T> = Box<dyn FnOnce() -> Result<T, ReadFault> + Send>;
+pub(crate) type DiskRead<T> = Box<dyn FnOnce() -> Result<T, ReadFault> + Send>;
 
 /// The sequence number that wrote the value of a key, `None` if it has no value; or the read that
 /// will find it.
@@ -132,11 +132,11 @@ pub trait SnapshotSource: Send {
 
 /// A read of a snapshot's stream, for [`Lane::Replica`](beachdb_env::Lane::Replica): the bytes and
 /// their CRC32C. An error concerns this read; it names the file and the offset.
-pub type SnapshotRead = Box<dyn FnOnce() -> io::Result<(Bytes, u32)> + Send>;
+pub(crate) type SnapshotRead = Box<dyn FnOnce() -> io::Result<(Bytes, u32)> + Send>;
 
 /// See [`SnapshotSource::check`]. For [`Lane::Read`](beachdb_env::Lane::Read): no request waits for
 /// it.
-pub type SnapshotCheck = Box<dyn FnOnce() -> io::Result<()> + Send>;
+pub(crate) type SnapshotCheck = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
 /// Receives a snapshot's stream. The written bytes have no effect before the install.
 /// Dropping the sink abandons the snapshot, and the machine then removes them.
@@ -155,7 +155,7 @@ pub trait SnapshotSink: Send {
 }
 
 /// See [`SnapshotSink::write`].
-pub type SinkJob = Box<dyn FnOnce() -> Result<(), SinkFault> + Send>;
+pub(crate) type SinkJob = Box<dyn FnOnce() -> Result<(), SinkFault> + Send>;
 
 /// A piece of a snapshot could not be written.
 #[derive(Debug, thiserror::Error)]

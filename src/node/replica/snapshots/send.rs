@@ -655,7 +655,7 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::SnapshotRead;
+    use crate::replica::machine::SnapshotRead;
     use beachdb_base::Membership;
     use beachdb_raft::message::SnapshotMeta;
     use std::sync::Arc;

@@ -172,7 +172,7 @@ impl Ticket {
 /// The reason for a `BUSY` reply: what the request would have waited for. The message of the reply
 /// begins with the name of the reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BusyReason {
+pub(crate) enum BusyReason {
     /// The queue has reached its limit on requests or bytes.
     Queue,
     /// Too many bytes of writes wait for their commit.

@@ -669,27 +669,6 @@ fn half_a_line_that_others_need_the_room_of_ends_its_connection() {
 }
 
 #[test]
-fn what_is_held_costs_the_more_the_larger_and_the_older_it_is() {
-    let late = NOW.plus(1_000_000);
-    let mut host = TestHost::default();
-    let mut with = |at: Nanos, request: usize, reply: usize| {
-        let mut c = Connection::new(NOW, true);
-        c.feed(at, &put(1, &[7; 9_000])[..request], &mut host);
-        c.common.write(at, |out| out.resize(reply, 7));
-        c
-    };
-    let old = with(NOW, 1_000, 2_000);
-    let new = with(late, 8_000, 16_000);
-    assert!(old.input_cost(late) > new.input_cost(late));
-    assert!(old.output_cost(late) > new.output_cost(late));
-    let large = with(NOW, 1_001, 2_001);
-    assert!(large.input_cost(late) > old.input_cost(late));
-    assert!(large.output_cost(late) > old.output_cost(late));
-    let none = with(NOW, 0, 0);
-    assert_eq!((none.input_cost(late), none.output_cost(late)), (0, 0));
-}
-
-#[test]
 fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
     let goodbye = (0, ErrorCode::ShuttingDown.status());
     // The cases are: no request, all requests answered, half a frame, and a frame after a pause.

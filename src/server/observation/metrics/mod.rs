@@ -40,7 +40,7 @@ use std::fmt::{self, Write};
 pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
 
 /// Upper ends of the buckets of all histograms, in nanoseconds: 10 µs to 10 s.
-pub const BOUNDS: [u64; 18] = [
+pub(crate) const BOUNDS: [u64; 18] = [
     10_000,
     25_000,
     50_000,
@@ -63,7 +63,7 @@ pub const BOUNDS: [u64; 18] = [
 
 /// Durations counted by [`BOUNDS`]; cheap enough for every turn of the loop.
 #[derive(Clone, Debug, Default)]
-pub struct Durations {
+pub(crate) struct Durations {
     counts: [u64; BOUNDS.len() + 1],
     sum_ns: u64,
 }
@@ -82,7 +82,7 @@ impl Durations {
 
 /// The value of a label.
 #[derive(Clone, Copy, Debug)]
-pub enum Label {
+pub(crate) enum Label {
     /// One of a few words.
     Word(&'static str),
     /// A node or a level.
@@ -155,7 +155,7 @@ struct Sample {
 
 /// The figures of one moment.
 #[derive(Debug, Default)]
-pub struct Scrape {
+pub(crate) struct Scrape {
     samples: Vec<Sample>,
 }
 
@@ -166,7 +166,7 @@ impl Scrape {
     }
 
     /// The same with a fraction: seconds and ratios.
-    pub fn set_real(&mut self, metric: Metric, value: f64) {
+    pub(crate) fn set_real(&mut self, metric: Metric, value: f64) {
         self.push(metric, [None; 2], Value::Real(value));
     }
 
@@ -176,17 +176,17 @@ impl Scrape {
     }
 
     /// The same with a fraction.
-    pub fn of_real(&mut self, metric: Metric, label: impl Into<Label>, value: f64) {
+    pub(crate) fn of_real(&mut self, metric: Metric, label: impl Into<Label>, value: f64) {
         self.push(metric, [Some(label.into()), None], Value::Real(value));
     }
 
     /// Adds a sample of a metric with two labels.
-    pub fn of_both(&mut self, metric: Metric, labels: (Label, Label), value: u64) {
+    pub(crate) fn of_both(&mut self, metric: Metric, labels: (Label, Label), value: u64) {
         self.push(metric, [Some(labels.0), Some(labels.1)], Value::Whole(value));
     }
 
     /// The same with a fraction.
-    pub fn of_both_real(&mut self, metric: Metric, labels: (Label, Label), value: f64) {
+    pub(crate) fn of_both_real(&mut self, metric: Metric, labels: (Label, Label), value: f64) {
         self.push(metric, [Some(labels.0), Some(labels.1)], Value::Real(value));
     }
 

@@ -47,7 +47,7 @@ pub struct Info {
 impl Info {
     /// The name as `/metrics` shows it.
     #[must_use]
-    pub fn full_name(&self) -> String {
+    pub(crate) fn full_name(&self) -> String {
         let suffix = if self.kind == Kind::Counter { "_total" } else { "" };
         format!("{}{suffix}", self.name)
     }

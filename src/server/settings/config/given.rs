@@ -226,7 +226,7 @@ impl Given {
     ///
     /// # Errors
     /// As [`Given::load`].
-    pub fn load_again(&self, disk: &dyn Disk) -> Result<Config, Problems> {
+    pub(crate) fn load_again(&self, disk: &dyn Disk) -> Result<Config, Problems> {
         const SOMEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
         self.load_with(disk, Purpose::Run, |at| Ok(at.text.parse().unwrap_or(SOMEWHERE)))
     }
