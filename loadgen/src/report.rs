@@ -543,8 +543,8 @@ pub(crate) fn reasons(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> 
     }
     if summary.unserved > 0 {
         reasons.push(format!(
-            "{} connections were refused or never served, so the figures are those of fewer clients; \
-             lower --clients, or raise the server's limit of connections",
+            "{} connections were refused or never served, so the run measured fewer clients; \
+             lower --clients, or raise the server's connection limit",
             summary.unserved
         ));
     }

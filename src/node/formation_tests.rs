@@ -287,6 +287,21 @@ fn a_node_takes_no_beginning_that_is_not_its_own() {
 }
 
 #[test]
+fn no_cluster_forms_while_a_refused_old_member_calls() {
+    let mut world = World::form(&[1, 2]);
+    for _ in 0..20 {
+        let now = world.now();
+        world.driver(1).node.claimed_by_older(now, "n3:1", beachdb_base::ClusterUid(7), NodeId(1));
+        world.link_all();
+        world.pass(1_000);
+    }
+    assert!(world.node(1).is_blank() && world.node(2).is_blank());
+
+    world.pass(10_000);
+    assert_eq!(world.leaders().len(), 1, "the old member is switched off");
+}
+
+#[test]
 fn a_node_without_a_majority_says_whom_it_misses() {
     let mut world = World::three_after(3_000);
     world.power_loss(2, Bootstrap::Alone);

@@ -250,16 +250,18 @@ fn a_long_replay_is_sliced_and_reads_wait_for_its_end() {
     let batches: Vec<WriteBatch> =
         (0..6).map(|_| put_batch("big", &big)).chain([put_batch("k", "new")]).collect();
     let mut world = World::over(1, MapMachine::new(), &batches, |_| {});
-    world.driver.turn();
-    world.driver.run_lane(Lane::Log);
-    world.driver.turn();
-    assert_eq!(world.driver.node.role(), Role::Leader);
-    let read = world.get("k");
-    world.driver.run_lane(Lane::Log);
-    let mut turns = 0;
-    let reply = loop {
+    let turn = |world: &mut World| {
+        assert!(world.sim.jobs.run_one() || world.driver.node.next_wakeup().is_some());
         world.driver.turn();
-        turns += 1;
+    };
+    while world.driver.node.role() != Role::Leader {
+        turn(&mut world);
+    }
+    let read = world.get("k");
+    let mut stops = std::collections::BTreeSet::new();
+    let reply = loop {
+        turn(&mut world);
+        stops.insert(world.driver.node.applied());
         if let Some(reply) = world.reply(read) {
             break reply;
         }
@@ -267,7 +269,7 @@ fn a_long_replay_is_sliced_and_reads_wait_for_its_end() {
         assert!(status.not_ready_reason.is_some_and(|why| why.contains("replaying the log")));
     };
     assert!(matches!(reply, Response::Value { value, .. } if value == "new"));
-    assert!(turns >= 2, "{turns}");
+    assert!(stops.iter().any(|applied| (1..6).contains(&applied.0)), "{stops:?}");
 }
 
 /// Guarantee: W6

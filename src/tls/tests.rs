@@ -84,7 +84,7 @@ fn pair_of(handles: &SimHandles, client: &str, client_name: Option<&str>) -> (Se
         disk,
         &identity("beach"),
         Some(Clients { name: client_name, ..Clients::of(ca) }),
-        &Default::default(),
+        &Policy { refuses_1_2: client_name.is_some(), ..Policy::default() },
     )
     .unwrap();
     let client = ClientTls::load(disk, Some(ca), Some(&identity(client)), None).unwrap();

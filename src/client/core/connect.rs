@@ -249,8 +249,12 @@ impl<D: Driver> Caller<D> {
         if let Some(binding) = &mut self.binding {
             binding.check(connection.hello())?;
         }
-        if connection.is_blank() && subject == Subject::Cluster && self.home.is_known() {
-            return Err(Broken::Io("this node does not belong to a cluster yet".into()));
+        if connection.cluster().is_none() && subject == Subject::Cluster && self.home.is_known() {
+            let why = match connection.is_blank() {
+                true => "this node does not belong to a cluster yet",
+                false => "this node does not name its cluster, so it is older than 0.5.0",
+            };
+            return Err(Broken::Io(why.into()));
         }
         Ok(connection)
     }

@@ -61,8 +61,8 @@ impl Place {
         guard
     }
 
-    /// A transaction that succeeds while the guard holds. With a `value`, it also sets the key. Pass
-    /// its result to [`Self::is_held`].
+    /// A transaction that succeeds while the guard holds. With a `value`, it also sets the key.
+    /// Pass its result to [`Self::is_held`].
     pub fn guarded(&self, value: Option<&[u8]>) -> Txn {
         let txn = TxnBuilder::new(()).compare(self.guard());
         match value {
@@ -87,7 +87,7 @@ impl Place {
     }
 }
 
-/// What a contender wants.
+/// Whether a contender waits for a lock, or campaigns in an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Contest {
     Lock,

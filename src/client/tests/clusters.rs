@@ -11,7 +11,7 @@ const FOREIGN: u64 = 2;
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Program {
     Node(u64),
-    /// A node of 0.4.0, which reveals its cluster only in MEMBERS.
+    /// A node of 0.4.0, which does not name its cluster.
     OldNode(u64),
     /// A node whose cluster serves no requests.
     Leaderless(u64),
@@ -111,14 +111,13 @@ fn two_nodes(program: Program) -> ([Host; 2], Client) {
 /// Guarantee (client): K1
 #[test]
 fn own_cluster_is_preferred_to_any_other() {
-    for own in [Node(OURS), OldNode(OURS)] {
-        for other in [Node(FOREIGN), OldNode(FOREIGN), Node(restored(1)), Node(0)] {
-            let (hosts, mut client) = two_nodes(own);
-            let mut sibling = client.sibling();
-            hosts[0].run(other);
-            assert_eq!(cluster_of(&mut sibling), Ok(OURS), "{own:?} {other:?}");
-            assert_eq!(cluster_of(&mut client), Ok(OURS), "{own:?} {other:?}");
-        }
+    let own = Node(OURS);
+    for other in [Node(FOREIGN), OldNode(FOREIGN), Node(restored(1)), Node(0)] {
+        let (hosts, mut client) = two_nodes(own);
+        let mut sibling = client.sibling();
+        hosts[0].run(other);
+        assert_eq!(cluster_of(&mut sibling), Ok(OURS), "{own:?} {other:?}");
+        assert_eq!(cluster_of(&mut client), Ok(OURS), "{own:?} {other:?}");
     }
 }
 
@@ -164,17 +163,15 @@ fn unrelated_cluster_is_an_error_only_while_it_has_every_endpoint() {
 
 #[test]
 fn descendant_is_followed_unless_the_old_cluster_is_only_slow() {
-    for own in [Node(OURS), OldNode(OURS)] {
-        let (hosts, mut client) = two_nodes(own);
-        hosts[0].run(Node(restored(1)));
-        hosts[1].run(Frozen);
-        assert_stays(&mut client);
+    let (hosts, mut client) = two_nodes(Node(OURS));
+    hosts[0].run(Node(restored(1)));
+    hosts[1].run(Frozen);
+    assert_stays(&mut client);
 
-        hosts[1].run(Nothing);
-        assert_eq!(cluster_of(&mut client), Ok(restored(1)));
-        hosts[0].run(Node(restored(2)));
-        assert_eq!(cluster_of(&mut client), Ok(restored(2)), "the same backup, restored again");
-    }
+    hosts[1].run(Nothing);
+    assert_eq!(cluster_of(&mut client), Ok(restored(1)));
+    hosts[0].run(Node(restored(2)));
+    assert_eq!(cluster_of(&mut client), Ok(restored(2)), "the same backup, restored again");
 }
 
 #[test]

@@ -63,15 +63,6 @@ fn builder_sends_what_it_says() {
 }
 
 #[test]
-fn older_server_is_named_as_the_cause() {
-    let endpoint =
-        replying(|opcode, _| Response::Error(RequestError::UnknownOpcode { opcode }.reply()));
-    let error = client_of([endpoint]).txn().put(b"k", b"v").commit().unwrap_err();
-    assert_eq!((error.effect(), error.safe_to_retry()), (Effect::NotApplied, false));
-    assert!(error.to_string().contains("does not support transactions: upgrade it"), "{error}");
-}
-
-#[test]
 fn lost_answer_to_a_transaction_that_only_reads_is_asked_for_again() {
     let (endpoint, accepted) = serve(|number, mut peer| {
         while let Some((opcode, id, _)) = peer.request() {

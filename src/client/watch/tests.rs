@@ -219,24 +219,19 @@ fn outage_ends_a_watch_only_before_its_first_reply() {
 }
 
 #[test]
-fn watch_ends_when_its_history_is_lost_or_its_server_is_old() {
+fn watch_ends_when_its_history_is_lost() {
     let gone = "the history begins at sequence number 70, scripted";
-    let old = RequestError::UnknownOpcode { opcode: Opcode::Watch.byte() }.reply();
-    for (reply, advice) in [
-        (error(ErrorCode::SnapshotTooOld, gone), gone),
-        (Response::Error(old), "does not support watches: upgrade it"),
-    ] {
-        let endpoint = replying(move |opcode, body| {
-            let (from, _) = asked(opcode, body);
-            if from == SequenceNumber(1) { answer(from, 1) } else { reply.clone() }
-        });
-        let mut client = client_of([endpoint]);
-        let mut watch = client.watch(WatchOptions::prefix(b"job/").from(SequenceNumber(1)));
-        assert_eq!(watch.next(), Some(Ok(change(1))));
-        let error = watch.next().unwrap().unwrap_err();
-        assert!(error.to_string().contains(advice), "{error}");
-        assert_eq!((error.safe_to_retry(), watch.next()), (false, None));
-    }
+    let reply = error(ErrorCode::SnapshotTooOld, gone);
+    let endpoint = replying(move |opcode, body| {
+        let (from, _) = asked(opcode, body);
+        if from == SequenceNumber(1) { answer(from, 1) } else { reply.clone() }
+    });
+    let mut client = client_of([endpoint]);
+    let mut watch = client.watch(WatchOptions::prefix(b"job/").from(SequenceNumber(1)));
+    assert_eq!(watch.next(), Some(Ok(change(1))));
+    let error = watch.next().unwrap().unwrap_err();
+    assert!(error.to_string().contains(gone), "{error}");
+    assert_eq!((error.safe_to_retry(), watch.next()), (false, None));
 }
 
 #[test]

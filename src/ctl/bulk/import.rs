@@ -69,7 +69,7 @@ impl<'a> Entries<'a> {
             return Ok(false);
         }
         Err(format!(
-            "the key {} had a lease, but would never expire, so a lock would stay held. Use \
+            "the key {} had a lease. An imported key never expires, so a lock would stay held. Use \
              --skip-leased to leave out such keys, or --drop-leases to make them permanent",
             quote(key)
         ))

@@ -280,7 +280,7 @@ const PAGES: &[Page] = &[
              \"more\",\"total\"?}, {\"op\":\"txn\",\"succeeded\",\"ops\"}",
             JSON_ENTRY,
         ],
-        no: "the file is not a transaction, a condition does not hold and there is no else, or --check is given",
+        no: "the file is not a transaction, or a condition fails, and either --check is given or there is no else",
     },
     Page {
         command: "watch",
@@ -335,7 +335,7 @@ const PAGES: &[Page] = &[
             "Each line is KEY<TAB>VALUE. Line endings, a byte-order mark, and blank lines are ignored. To load the output of scan, \
              use --escapes.",
             "The whole input is checked first, so a long pipe is copied to TMPDIR. If a line is invalid or ambiguous, nothing is \
-             written, and the error names the flag that decides. Examples are a header, a repeated key, quotes, and a third column.",
+             written, and the error names the flag that resolves it. Ambiguous input includes a header, a repeated key, quotes, and a third column.",
             "Lines are sent in order, in batches, with several batches in flight. Each batch is atomic. After a failure, load reports \
              which lines are durable, which lines have an unknown outcome, and which value of --resume-from continues the \
              load. It is safe to load lines again: the same writes are applied in the same order.",

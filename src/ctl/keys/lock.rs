@@ -190,7 +190,7 @@ impl HeldLock<'_> {
                 if ended_at.get_or_insert_with(Instant::now).elapsed() >= LINGER {
                     eprintln!(
                         "beachctl: the command has exited with {code}, but its process group still \
-                         ran {} s later, and was killed. Start a daemon with setsid",
+                         ran {} s later, and was killed. To leave a daemon running, start it with setsid",
                         LINGER.as_secs()
                     );
                     return Err(Failure::Status(code.max(1)));

@@ -177,7 +177,8 @@ impl<'a> Survey<'a> {
             if self.args.text.iter().any(|text| same_name(text, &column.name)) {
                 continue;
             }
-            // Other writers also quote names, but only `table scan` writes nothing but JSON without quotes.
+            // Other writers also quote names, but only `table scan` writes nothing but JSON without
+            // quotes.
             let is_typed = self.sheet.layout().typed.get(column.at) == Some(&true)
                 && separator == ','
                 && given.is_none()

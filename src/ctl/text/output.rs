@@ -211,7 +211,7 @@ pub(crate) fn make_stdout_private() -> Result<(), Failure> {
     }
     fchmod(io::stdout(), Mode::S_IRUSR | Mode::S_IWUSR).map_err(|e| {
         Failure::Failed(format!(
-            "other accounts can access the file of stdout, and its mode cannot be changed: {e}. \
+            "stdout is a file that other accounts can access, and its mode cannot be changed: {e}. \
              Use a file of your own, or a pipe; nothing was changed"
         ))
     })

@@ -550,13 +550,6 @@ fn renewal_that_does_not_reach_the_leader_is_refused_in_time() {
     let origin = cluster.send_renewal(follower, id);
     cluster.pass(2_100);
     assert_eq!(error(cluster.reply(follower, origin)).code, ErrorCode::NotLeader);
-    cluster.link(follower, leader, crate::LOG_FEATURES);
-    let origin = cluster.send_renewal(follower, id);
-    assert_eq!(
-        error(cluster.reply(follower, origin)).code,
-        ErrorCode::NotLeader,
-        "an older leader"
-    );
 }
 
 #[test]

@@ -53,6 +53,7 @@ fn no_version_compare_passes_after_a_plain_put() {
     }
 }
 
+/// Guarantee: N8
 #[test]
 fn rules_wait_for_every_member_and_leave_old_versions_unchanged() {
     let (mut cluster, leader) =

@@ -48,19 +48,6 @@ fn writers_are_slowed_down_for_a_majority_of_replicas_and_not_for_one_alone() {
     assert!(ms > 80, "{ms} ms, and there is no majority without the slow one");
 }
 
-/// Guarantee: W12
-#[test]
-fn who_does_not_know_the_pressure_is_not_told_it() {
-    let small = |config: &mut NodeConfig| config.memtable_bytes = 64 << 10;
-    let (mut cluster, leader) = Cluster::with_leader(3, small);
-    for follower in cluster.others(leader) {
-        cluster.link(follower, leader, crate::LOG_FEATURES);
-        cluster.hold(follower, Lane::Flush, true);
-    }
-    cluster.pass(1_000);
-    assert!(time_of_writes(&mut cluster, leader) < 30);
-}
-
 /// The write pressure that a follower reported ends with its removal from the cluster.
 #[test]
 #[ignore = "long"]

@@ -177,20 +177,6 @@ fn planted_removal_by_one_notice_is_caught() {
     assert!(seen.is_err(), "OneNoticeRemoves is not caught");
 }
 
-#[test]
-fn old_image_sends_no_notice_to_older_versions() {
-    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
-    let before_growth = image(&cluster, 1);
-    grow(&mut cluster, 1, 2, 0);
-
-    roll_back(&mut cluster, 1, before_growth);
-    cluster.heal();
-    cluster.intercept(|it| it.from.node == NodeId(1) && matches!(it.body, Body::Propose(_)));
-    shake_hands(&mut cluster);
-    cluster.pass(3_000);
-    assert_eq!(cluster.intercept(|_| false), []);
-}
-
 /// Guarantee: N13
 #[test]
 fn running_member_learns_its_removal() {

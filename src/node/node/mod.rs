@@ -42,6 +42,9 @@ mod lost_directory;
 mod report;
 pub(crate) mod router;
 
+/// How long the claim of a refused peer counts. Such a peer calls about once a second.
+const OLD_CLAIM_NS: u64 = 5_000_000_000;
+
 /// A replica, and the features that serve its clients and operators.
 pub struct Node {
     pub(crate) router: Router,
@@ -84,6 +87,15 @@ impl Node {
         self.router.cx.now = now;
         let Cluster { claims, rivals, .. } = &mut self.router.cluster;
         claims.claimed(&mut self.router.cx, rivals, Claim { member, by }, is_named, address);
+    }
+
+    /// Reports the claim of a peer that is refused for its old version. A blank node forms no
+    /// cluster while such a peer keeps calling.
+    pub fn claimed_by_older(&mut self, now: Nanos, address: &str, by: ClusterUid, member: NodeId) {
+        self.claimed(now, address, by, member, false);
+        if self.is_blank() {
+            self.router.cluster.formation.listen_for(OLD_CLAIM_NS);
+        }
     }
 
     /// Reports that the node has accepted a peer, and whether its token differs.

@@ -27,8 +27,6 @@ pub(crate) struct Core {
     pub lifecycle: Lifecycle,
     /// Only [`Replica`](super::Replica) steps it.
     pub raft: Raft,
-    /// Neither this box nor the next one is ever replaced, because `node/shell.rs` knows their
-    /// types.
     pub log: RaftLog,
     /// It has applied a committed prefix of the log.
     pub machine: Box<dyn Machine>,

@@ -158,6 +158,8 @@ pub enum Report {
         /// It has this node's name there.
         is_named: bool,
     },
+    /// The same by a node that is refused for its old version. No link can confirm this claim.
+    ClaimedByOlder(NodeId),
     /// A leader wants to add the node under this other number.
     Offered(NodeId),
     /// The sender is accepted, and both nodes have a token.
@@ -236,7 +238,13 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
         return Verdict { report: None, answer: check_hello(me, node, hello) };
     }
 
-    let (call, remarks) = (Call::of(hello), Remarks::parse(&hello.software));
+    // Versions up to 0.2.0 do not mark their claims. A node with data dials only its members.
+    let is_older = check_version(hello.replica.node, hello.features).is_err();
+    let call = match Call::of(hello) {
+        Call::Plain if is_older && node.is_blank && !hello.blank => Call::Claim,
+        call => call,
+    };
+    let remarks = Remarks::parse(&hello.software);
     if let Err(error) = check_expectations(me, node, hello, call, remarks) {
         return Verdict { report: None, answer: Err(error) };
     }
@@ -258,7 +266,11 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
         let tokens = Report::Tokens { node: hello.replica.node, differs: own != other };
         return Verdict { report: Some(tokens), answer };
     }
-    Verdict { report: report(me, node, hello.wanted, call, remarks), answer }
+    let report = match report(me, node, hello.wanted, call, remarks) {
+        Some(Report::Claimed { member, .. }) if is_older => Some(Report::ClaimedByOlder(member)),
+        report => report,
+    };
+    Verdict { report, answer }
 }
 
 /// Whether the caller contradicts this node's settings. A caller with related data is never

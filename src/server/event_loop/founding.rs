@@ -58,6 +58,7 @@ pub(super) fn take_call(
         Report::Claimed { member, is_named } => {
             node.claimed(now, address, cluster, member, is_named);
         }
+        Report::ClaimedByOlder(member) => node.claimed_by_older(now, address, cluster, member),
         Report::Tokens { node: peer, differs } => node.compared_tokens(peer, differs),
         Report::Offered(number) => return take_number(cx, number),
     }

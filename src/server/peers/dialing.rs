@@ -799,7 +799,7 @@ impl Peers {
                 // The old node may belong to a cluster that this blank one must not found again.
                 let me = self.me.replica;
                 if self.blank && ![0, me.incarnation].contains(&facts.known) {
-                    let report = handshake::Report::Claimed { member: me.node, is_named: false };
+                    let report = handshake::Report::ClaimedByOlder(me.node);
                     let (address, cluster) = (facts.peer_address, facts.cluster);
                     self.happened.push(Happened::Called { report, address, cluster });
                 }

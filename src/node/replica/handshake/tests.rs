@@ -425,11 +425,18 @@ fn node_before_0_5_0_is_refused_but_its_claim_counts() {
     let accepted = judge(&me, &node, &of_0_5_0);
     assert!(accepted.answer.is_ok() && matches!(accepted.report, Some(Report::Claimed { .. })));
 
+    let counted = Some(Report::ClaimedByOlder(NodeId(1)));
+    for kind in [Founding, Forming] {
+        let (me, node) = receiver(kind, false);
+        let of_0_2_0 = PeerHello { features: 1, ..call(THEIRS, 1, Call::Plain) };
+        assert_eq!(judge(&me, &node, &of_0_2_0).report, counted, "{kind:?}");
+    }
+
     for bit in 0..=32 {
         let older = PeerHello { features: of_0_5_0.features & !(1 << bit), ..claim.clone() };
         let Verdict { report, answer } = judge(&me, &node, &older);
         let refusal = answer.unwrap_err();
-        assert_eq!((report, refusal.code), (accepted.report, ErrorCode::BadVersion), "bit {bit}");
+        assert_eq!((report, refusal.code), (counted, ErrorCode::BadVersion), "bit {bit}");
         assert!(refusal.message.contains("node 2 runs a version before 0.5.0"), "{refusal}");
     }
 }
