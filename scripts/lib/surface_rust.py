@@ -5,7 +5,8 @@
         impl Clone
         variant Io.0: io::Error
 
-A new field or variant is no break. A type has one name in all facts: the public path under which the release recorded it. A type can therefore move, if `pub use` keeps its paths.
+A new field or variant is no break. A type has one name in all facts: the public path under which the release recorded it.
+A type can therefore move, if `pub use` keeps its paths.
 """
 
 import collections

@@ -209,7 +209,7 @@ pub struct User {
     /// The data that verifies the user's token.
     pub token: Option<Verifier>,
     /// A client with a certificate for this name is this user. It is a DNS name in lower case, at
-    /// most [`MAX_CERTIFICATE_NAME_BYTES`], or the user's [`common_name_mark`].
+    /// most `MAX_CERTIFICATE_NAME_BYTES`, or the user's [`common_name_mark`].
     pub certificate: Option<String>,
     /// The user's rights for the keys with each prefix. The rights of all matching prefixes add up.
     pub grants: BTreeMap<Vec<u8>, Rights>,
@@ -237,7 +237,7 @@ pub enum AccessChange {
     Grant {
         /// The user.
         user: String,
-        /// At most [`MAX_GRANT_PREFIX_BYTES`]; empty: all keys.
+        /// At most `MAX_GRANT_PREFIX_BYTES`; empty: all keys.
         prefix: Vec<u8>,
         /// The user's rights.
         rights: Rights,

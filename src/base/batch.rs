@@ -260,7 +260,7 @@ pub enum BatchError {
         len: u64,
     },
     /// More than [`MAX_BATCH_OPS`] operations or [`MAX_BATCH_BYTES`] bytes. With less than that, it
-    /// is a transaction that deletes ranges and has more than [`MAX_TXN_BYTES_WITH_RANGES`] of
+    /// is a transaction that deletes ranges and has more than `MAX_TXN_BYTES_WITH_RANGES` of
     /// other changes.
     #[error("{}", too_large(*ops, *bytes))]
     TooLarge {

@@ -14,7 +14,7 @@ pub const MAX_BATCH_OPS: usize = 100_000;
 /// Most range deletes in one batch. More are refused with `BATCH_TOO_LARGE`; nothing is applied.
 pub const MAX_BATCH_RANGE_DELETES: usize = 32;
 /// Live range deletes, in memtables and in the manifest: those that may still hide data in an
-/// sstable. Each counts as one, plus one for every [`RANGE_DELETE_UNIT_BYTES`] of its bounds,
+/// sstable. Each counts as one, plus one for every `RANGE_DELETE_UNIT_BYTES` of its bounds,
 /// because all of them are in memory and in one record of the manifest. At the limit a write with a
 /// range delete returns `BUSY` (in `Db`: an error that can be retried) until compaction has applied
 /// some. Reads search one structure that contains all of them. Its size grows with the square of
@@ -358,25 +358,25 @@ pub const LEAST_REQUEST_MEMORY_BYTES: u64 = 32 << 20;
 pub struct RequestMemory {
     /// Incomplete requests: [`MAX_INPUT_BYTES`].
     pub input_bytes: usize,
-    /// Admitted requests: [`MAX_QUEUED_BYTES`]. Writes have a copy in the log's next groups.
+    /// Admitted requests: `MAX_QUEUED_BYTES`. Writes have a copy in the log's next groups.
     pub queued_bytes: usize,
     /// Uncommitted writes among them. The limit leaves space for reads while the log makes no
     /// progress.
     pub uncommitted_bytes: usize,
-    /// Those of one connection: [`MAX_CONNECTION_IN_FLIGHT_BYTES`].
+    /// Those of one connection: `MAX_CONNECTION_IN_FLIGHT_BYTES`.
     pub connection_queued_bytes: usize,
-    /// Unsent replies: [`MAX_OUTPUT_BYTES`].
+    /// Unsent replies: `MAX_OUTPUT_BYTES`.
     pub output_bytes: usize,
     /// Those of one connection above which its reads are answered `BUSY`: see
     /// [`CONNECTION_OUTPUT_HARD_BYTES`].
     pub connection_output_bytes: usize,
     /// Running scans: [`MAX_RUNNING_SCANS`].
     pub scans: usize,
-    /// Waiting MULTI_GETs: [`MAX_PARKED_MULTI_GET_BYTES`].
+    /// Waiting MULTI_GETs: `MAX_PARKED_MULTI_GET_BYTES`.
     pub multi_get_bytes: usize,
     /// Values that reads have loaded from the disk: [`MAX_UNTAKEN_READ_BYTES`].
     pub untaken_bytes: usize,
-    /// Entries that a follower cannot apply: [`DEFAULT_MAX_UNAPPLIED_BYTES`].
+    /// Entries that a follower cannot apply: `DEFAULT_MAX_UNAPPLIED_BYTES`.
     pub unapplied_bytes: u64,
 }
 

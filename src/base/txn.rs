@@ -310,10 +310,10 @@ impl Txn {
     /// Refuses what a client may not send: empty ranges, reserved keys, two changes of a key that
     /// do not exclude each other, and lists of more than `max_ops` compares or operations. A nested
     /// transaction shares `max_ops` with those around it. All lists together have at most
-    /// [`MAX_TXN_LISTS`] times as many, because transactions in one list do not share `max_ops`
+    /// `MAX_TXN_LISTS` times as many, because transactions in one list do not share `max_ops`
     /// with each other.
     ///
-    /// If it deletes ranges, its other changes have at most [`MAX_TXN_BYTES_WITH_RANGES`], so that
+    /// If it deletes ranges, its other changes have at most `MAX_TXN_BYTES_WITH_RANGES`, so that
     /// one reply to a watch can contain all.
     ///
     /// The number of reads times the number of operations is at most [`MAX_BATCH_OPS`], because

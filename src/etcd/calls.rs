@@ -35,7 +35,7 @@ use std::task::{Context, Poll, Waker};
 
 /// The most pages of ranges in flight.
 const MAX_PAGES: usize = MAX_CONNECTION_IN_FLIGHT / 2;
-/// One [`Calls::run`] polls at most this many tasks, so that other connections are served, too.
+/// One [`Calls::poll`] polls at most this many tasks, so that other connections are served, too.
 const TASKS_PER_RUN: usize = 1_024;
 /// A run also ends after it has decoded this many bytes.
 const DECODED_BYTES_PER_RUN: usize = 256 << 10;
@@ -187,7 +187,7 @@ impl Calls {
         shared.calls.remove(id);
     }
 
-    /// Cancels all calls after a disconnect. The next [`Calls::run`] sends their detached requests.
+    /// Cancels all calls after a disconnect. The next [`Calls::poll`] sends their detached requests.
     pub fn cancel_all(&mut self) {
         let open: Vec<CallId> = self.shared.borrow().calls.keys().collect();
         open.into_iter().for_each(|id| drop(self.shared.borrow_mut().cancel(id)));
@@ -236,7 +236,7 @@ impl Calls {
         shared.node_deflections.borrow_mut().expire(now);
     }
 
-    /// Whether [`Calls::run`] has something to do.
+    /// Whether [`Calls::poll`] has something to do.
     #[must_use]
     pub fn is_runnable(&self) -> bool {
         let shared = self.shared.borrow();

@@ -23,7 +23,7 @@ impl<F: FnMut(Command<'_>)> FakeNode<F> {
 
 impl<F: FnMut(Command<'_>)> NodePort for FakeNode<F> {
     fn view(&self) -> NodeView {
-        self.view.clone()
+        self.view
     }
 
     fn submit(&mut self, command: Command<'_>) {

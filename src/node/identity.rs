@@ -142,7 +142,7 @@ pub(crate) fn lock<E: From<IoError>>(
 /// Who this node is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The cluster's name: 1 to [`MAX_CLUSTER_ID_BYTES`] printable ASCII characters without spaces.
+    /// The cluster's name: 1 to `MAX_CLUSTER_ID_BYTES` printable ASCII characters without spaces.
     pub cluster_id: String,
     /// The node's number in the cluster, not 0.
     pub node_id: NodeId,

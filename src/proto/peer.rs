@@ -207,14 +207,14 @@ pub struct PeerHello {
     pub list: u32,
     /// The sender's cluster, or [`ClusterUid::NONE`] if it has none yet.
     pub cluster_uid: ClusterUid,
-    /// The cluster's name: 1 to [`MAX_PEER_TEXT_BYTES`] printable ASCII characters without spaces.
+    /// The cluster's name: 1 to `MAX_PEER_TEXT_BYTES` printable ASCII characters without spaces.
     pub cluster: String,
     /// Where peers reach it, `HOST:PORT`; as in a [`Membership`].
     pub peer_address: String,
     /// Where clients reach it, `HOST:PORT`; as in a [`Membership`].
     pub client_address: String,
     /// Its program and version, `beachd 0.1.0`, for people: printable ASCII, at most
-    /// [`MAX_PEER_TEXT_BYTES`].
+    /// `MAX_PEER_TEXT_BYTES`.
     pub software: String,
 }
 
@@ -366,7 +366,7 @@ pub enum SnapshotAnswer {
     /// Not now.
     Refused {
         /// Why, for people; at most
-        /// [`MAX_ERROR_MESSAGE_BYTES`](super::error::MAX_ERROR_MESSAGE_BYTES) go on the wire.
+        /// `MAX_ERROR_MESSAGE_BYTES` go on the wire.
         reason: String,
     },
 }
@@ -380,7 +380,7 @@ pub struct WireRefusal {
     pub status: u32,
     /// When the client may retry.
     pub retry_after_ms: u32,
-    /// At most [`MAX_ERROR_MESSAGE_BYTES`](super::error::MAX_ERROR_MESSAGE_BYTES) go on the wire.
+    /// At most `MAX_ERROR_MESSAGE_BYTES` go on the wire.
     pub message: String,
 }
 

@@ -53,7 +53,7 @@ impl<R: Recorder> Intake for FakeHost<R> {
 
 impl<R: Recorder> NodePort for FakeHost<R> {
     fn view(&self) -> NodeView {
-        self.view.clone()
+        self.view
     }
 
     fn submit(&mut self, command: Command<'_>) {

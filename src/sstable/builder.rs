@@ -15,7 +15,7 @@
 //! - With *sections*, the newest version of each key (the present) and its older versions (the
 //!   past) are in separate data blocks.
 //!
-//! The file is written front to back in chunks of [`WRITE_CHUNK_BYTES`], and never rewritten. The
+//! The file is written front to back in chunks of `WRITE_CHUNK_BYTES`, and never rewritten. The
 //! builder keeps three chunks in memory, plus the index (one key per data block) and 8 bytes per
 //! user key for the filter. A sequence index needs 16 bytes for each entry that it covers.
 //!

@@ -15,7 +15,7 @@
 //!
 //! `proto-spec/sstable.md`, *Filter block*, specifies the layout and the probes. The crate accepts
 //! any `Hash`, but a slice also hashes its native-endian length, which is not portable.
-//! [`HashedKey`] therefore supplies only the 8 bytes of the hash.
+//! `HashedKey` therefore supplies only the 8 bytes of the hash.
 //!
 //! The crate builds the bitmap, but lookups read the block's bytes directly. The crate would copy
 //! them, and hash the key again for every sstable. The test `the_crate_and_the_reader_agree`

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// First and last bytes of every sstable.
 pub const MAGIC: [u8; 8] = *b"BEACHSST";
-/// The format version of the file header, and of a footer without [`FORMAT_VERSION_VERSIONED`].
+/// The format version of the file header, and of a footer without `FORMAT_VERSION_VERSIONED`.
 pub const FORMAT_VERSION: u8 = 1;
 /// The format version in the footer of an sstable that has entries of kind
 /// [`Versioned`](ValueKind::Versioned). Programs that do not know them refuse such an sstable, and
@@ -257,7 +257,7 @@ pub(super) fn compress_block(
 }
 
 /// Decompresses the `stored` payload of the block at `offset`. It allocates no more than
-/// [`MAX_DATA_BYTES`], and no more than `stored` can expand to.
+/// `MAX_DATA_BYTES`, and no more than `stored` can expand to.
 pub fn decompress(stored: &[u8], offset: u64) -> Result<Vec<u8>, Fault> {
     let what = BlockType::Data.name();
     let at = offset + BLOCK_HEADER_BYTES as u64;

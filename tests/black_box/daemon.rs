@@ -424,7 +424,7 @@ fn help_and_version_exit_0_and_help_has_examples_and_honest_words() {
         None => "\n".to_owned(),
     };
     let version = run("--version");
-    assert!(version.starts_with(&format!("beachd {}{commit}", beachdb::VERSION)), "{version}");
+    assert!(version.starts_with(&format!("beachd {}{commit}", beachdb_base::VERSION)), "{version}");
 }
 
 #[test]

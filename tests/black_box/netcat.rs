@@ -20,7 +20,7 @@ fn log_begins_with_the_version_and_names_the_page() {
 
     let log = daemon.log();
     let first = log.lines().find(|line| line.starts_with('[')).unwrap();
-    assert!(first.contains(&format!("version=\"{}", beachdb::VERSION)), "{log}");
+    assert!(first.contains(&format!("version=\"{}", beachdb_base::VERSION)), "{log}");
 }
 
 #[test]

@@ -13,8 +13,6 @@
 mod etcd;
 
 use crate::load::{Habits, Load, any_seed, client, given_seed, run_seeded};
-use beachdb_base::{NodeId, RegionId};
-use beachdb_client::RegionRequest;
 use beachdb_client::table::{RowRange, Table};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -114,7 +112,7 @@ fn member_of_0_1_0_is_refused_until_it_is_upgraded() {
     cluster.form();
     let before = client(&cluster.endpoints()).put(b"before", b"old").unwrap().last_seq;
 
-    (1..=3).for_each(|node| cluster.terminate(node));
+    (1..=3).for_each(|node| _ = cluster.terminate(node));
     cluster.nodes[..2].iter_mut().for_each(|node| node.program = None);
     (1..=3).for_each(|node| cluster.spawn(node));
     cluster.wait_ready(&[1, 2]);

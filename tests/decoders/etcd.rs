@@ -60,7 +60,7 @@ impl Recorder for Node {
     fn command(&mut self, command: Command<'_>) {
         self.0.push_back((command.operation.opcode(), command.id));
         match command.operation {
-            Operation::Txn(it) => _ = it.txn.check(it.is_large, usize::MAX).expect("it is checked"),
+            Operation::Txn(it) => it.txn.check(it.is_large, usize::MAX).expect("it is checked"),
             // The node decodes the entry again before it proposes it.
             Operation::Change(change) => drop(change.map(|it| AccessEntry::decode(&it.encode()))),
             Operation::Watch(WatchCommand { from, wait_ms, max_bytes, start, end, .. }) => {

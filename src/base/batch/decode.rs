@@ -49,7 +49,7 @@ pub enum Op<'a> {
     /// A transaction, as [`Txn::encode`](crate::txn::Txn::encode) writes it; its encoding is
     /// checked, not what it changes. It is alone in its batch.
     Txn(&'a [u8]),
-    /// Nothing; see [`kind::NO_OP`].
+    /// Nothing; see `kind::NO_OP`.
     NoOp,
     /// A session begins; see [`kind::REGISTER`].
     Register,

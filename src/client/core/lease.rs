@@ -102,9 +102,12 @@ pub(crate) struct KeptLease<D: Driver> {
     ttl: Duration,
     /// The timeout of this lease's client. Clients with different timeouts share a keeper.
     pub timeout: Duration,
-    /// The key of a lock, and the caller that will watch it. The first wait starts the watch.
-    unwatched: Mutex<Option<Box<(Caller<D>, Place)>>>,
+    /// The first wait starts this watch.
+    unwatched: Mutex<Option<Box<LockWatch<D>>>>,
 }
+
+/// The caller that will watch the key of a lock, and that key.
+type LockWatch<D> = (Caller<D>, Place);
 
 impl<D: Driver> KeptLease<D> {
     /// Keeps a lease that `caller` has just granted or renewed, with a request that it has `sent`.

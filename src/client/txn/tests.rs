@@ -4,7 +4,7 @@ use super::super::tests::{client_of, error, replying, serve};
 use super::*;
 use beachdb_base::txn::{Entry, OpResult};
 use beachdb_proto::text::txn::to_text;
-use beachdb_proto::{Effect, ErrorCode, RequestError, response::Registered};
+use beachdb_proto::{Effect, ErrorCode, response::Registered};
 use beachdb_proto::{Request, Response};
 use bytes::Bytes;
 use std::sync::{Arc, Mutex};

@@ -4,7 +4,7 @@ use super::super::tests::{client_of, replying, serve};
 use super::*;
 use crate::core::watch::WAIT_MS;
 use beachdb_base::change::ChangeKind;
-use beachdb_proto::{Effect, ErrorReply, RequestError};
+use beachdb_proto::{Effect, ErrorReply};
 use beachdb_proto::{ErrorCode, Opcode, Response};
 use bytes::Bytes;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! What to compact next: [`CompactionPolicy`], and its only implementation, [`Leveled`].
+//! What to compact next: `CompactionPolicy`, and its only implementation, `Leveled`.
 //!
 //! Each flush adds an sstable to level 0. These sstables may overlap, so a read may have to search
 //! all of them. Within each of the levels 1 to 6, sstables do not overlap. A compaction merges
@@ -45,7 +45,7 @@
 //!    larger. Reads then search one sstable instead of several.
 //! 7. Small sstables that are adjacent in a level: they are merged in place (`small_tables`).
 //!
-//! A compaction of level 0 takes its oldest sstables, at most [`MAX_L0_TABLES`] times the number
+//! A compaction of level 0 takes its oldest sstables, at most `MAX_L0_TABLES` times the number
 //! that triggers it. A backlog of hundreds of sstables is therefore compacted in bounded steps.
 //!
 //! # Short of space

@@ -9,7 +9,7 @@ use bytes::Bytes;
 /// The opcode.
 pub(crate) const REPORT_OPCODE: u8 = 0x51;
 
-/// A frame with [`REPORT_OPCODE`].
+/// A frame with `REPORT_OPCODE`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReportFrame {
     /// The sender's report; empty in a request.

@@ -1,4 +1,4 @@
-//! [`TlsConfig`]: the certificates that the ports use, and their replacement while the server runs.
+//! The certificates that the ports use, and their replacement while the server runs.
 //!
 //! A job compares the files with the loaded ones every second. It loads them after SIGHUP, and when
 //! they have changed and then stayed the same for one more comparison, because a file that is still

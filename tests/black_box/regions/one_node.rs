@@ -434,9 +434,9 @@ fn closed_terminal_ends_the_process() {
 async fn clients_without_a_router_keep_one_session_in_each_region() {
     let (_directory, node) = node(&[]);
     node.ctl(&["region", "split", "m", "--yes"]).ok();
-    let client = beachdb_client::aio::Client::new(&node.address(1)).unwrap();
+    let client = beachdb_client::aio::Client::new(node.address(1)).unwrap();
     let client = client.with_timeout(testkit::PATIENCE);
-    let mut blocking = testkit::client(&node.address(1));
+    let mut blocking = testkit::client(node.address(1));
     let mut session = blocking.session().unwrap();
     for key in ["a", "z"].repeat(20) {
         client.put(key, "").await.unwrap();
@@ -444,7 +444,7 @@ async fn clients_without_a_router_keep_one_session_in_each_region() {
     }
 
     for region in [1, 2] {
-        let stats = testkit::client(&node.address(region)).stats().unwrap();
+        let stats = testkit::client(node.address(region)).stats().unwrap();
         let stats: serde_json::Value = serde_json::from_str(&stats).unwrap();
         assert_eq!(stats["sessions"]["open"], 2, "region {region}");
     }

@@ -212,7 +212,7 @@ impl BusyReason {
     }
 }
 
-/// Refusals with `BUSY`, by [`BusyReason`].
+/// Refusals with `BUSY`, by `BusyReason`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BusyCounts([u64; BusyReason::ALL.len()]);
 

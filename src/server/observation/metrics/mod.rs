@@ -1,6 +1,6 @@
 //! `/metrics`: figures in the text format of Prometheus (0.0.4), encoded by `prometheus-client`.
 //!
-//! Each component keeps its counters as plain numbers and puts them into a [`Scrape`] on request:
+//! Each component keeps its counters as plain numbers and puts them into a `Scrape` on request:
 //! nothing is counted twice, and there is no work between two scrapes. [`Metric`] lists the
 //! metrics; [`table`] has their names, kinds, and meanings. `etcd` has a second table, with the
 //! metrics under etcd's names.
