@@ -269,7 +269,8 @@ fn a_long_replay_is_sliced_and_reads_wait_for_its_end() {
         assert!(status.not_ready_reason.is_some_and(|why| why.contains("replaying the log")));
     };
     assert!(matches!(reply, Response::Value { value, .. } if value == "new"));
-    assert!(stops.iter().any(|applied| (1..6).contains(&applied.0)), "{stops:?}");
+    let before_the_last_batch = 1..batches.len() as u64;
+    assert!(stops.iter().any(|applied| before_the_last_batch.contains(&applied.0)), "{stops:?}");
 }
 
 /// Guarantee: W6

@@ -18,7 +18,6 @@ fn time_of_writes(cluster: &mut Cluster, leader: u64) -> u64 {
 
 /// Guarantee: W12
 #[test]
-#[ignore = "long"]
 fn writers_are_slowed_down_for_a_majority_of_replicas_and_not_for_one_alone() {
     let small = |config: &mut NodeConfig| config.memtable_bytes = 64 << 10;
     let (mut cluster, leader) = Cluster::with_leader(3, small);

@@ -7,7 +7,7 @@ use crate::hooks::{Marks, Verdict, Violation};
 use crate::lifecycle::{LifecycleRules, broken};
 use beachdb_base::batch::prefix_end;
 use beachdb_base::change::Change;
-use beachdb_base::{ClusterUid, SequenceNumber};
+use beachdb_base::{ClusterUid, LeaseId, SequenceNumber};
 use beachdb_client::aio::Lock;
 use beachdb_client::{ClientError, Effect, ErrorCode, OpResult, TxnResult};
 use bytes::Bytes;
@@ -216,6 +216,7 @@ impl Watched {
 }
 
 /// Some cluster must have had the key of a lock that was just acquired, and no older contender.
+/// A key without a lease has left the queue.
 pub fn check_holder(rules: &mut LifecycleRules, name: &str, lock: &Lock) -> Verdict {
     rules.programs.marks.add(LOCKED, 1);
     let (start, fence) = (format!("{name}/").into_bytes(), SequenceNumber(lock.fence()));
@@ -225,10 +226,12 @@ pub fn check_holder(rules: &mut LifecycleRules, name: &str, lock: &Lock) -> Verd
         let end = prefix_end(&start);
         let mut contenders = model.keys().range(&start, end.as_deref(), SequenceNumber::MAX);
         model.keys().at(lock.key(), fence).is_some()
-            && contenders.all(|(_, _, value)| value.created >= fence)
+            && contenders
+                .all(|(_, _, value)| value.lease == LeaseId::ZERO || value.created >= fence)
     });
     if !is_first {
-        return broken("one-lock-holder", format!("{lock:?} is not the oldest contender"));
+        let key = lock.key().escape_ascii();
+        return broken("one-lock-holder", format!("{key} is not the oldest contender"));
     }
     Ok(())
 }
