@@ -187,7 +187,7 @@ impl Calls {
         shared.calls.remove(id);
     }
 
-    /// Cancels all calls after a disconnect. The next [`Calls::poll`] sends their detached requests.
+    /// Cancels all calls after a disconnect. [`Calls::poll`] then sends their detached requests.
     pub fn cancel_all(&mut self) {
         let open: Vec<CallId> = self.shared.borrow().calls.keys().collect();
         open.into_iter().for_each(|id| drop(self.shared.borrow_mut().cancel(id)));

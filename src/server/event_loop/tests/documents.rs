@@ -158,10 +158,10 @@ fn descriptions_equal_the_documents() {
     };
 
     let (Description::Status(it), status) = describe(Subject::Status) else { panic!() };
-    let names = ["leader", "term", "commit", "applied", "read_only", "read_fault", "alarms"];
-    let typed =
-        json!([it.leader, it.term, it.commit, it.applied, it.read_only, it.read_fault, it.alarms]);
+    let names = ["leader", "term", "commit", "applied", "read_only", "read_fault"];
+    let typed = json!([it.leader, it.term, it.commit, it.applied, it.read_only, it.read_fault]);
     assert_eq!(typed, json!(names.map(|name| &status[name])));
+    assert!(it.alarms.is_empty() && status.get("alarms").is_none());
     assert_eq!(it.memtable_bytes, status["memory"]["memtable_bytes"]);
 
     let (Description::Stats { table_bytes, room_bytes, .. }, stats) = describe(Subject::Stats)
