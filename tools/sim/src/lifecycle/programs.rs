@@ -200,8 +200,10 @@ impl Program {
             self.executor.rules(|rules| rules::check_holder(rules, LOCK, &lock))?;
 
             if random.chance(1, 4) {
-                // The guard must not pass after a put has detached the key from its lease.
-                self.call(&mut random, self.timeout, self.client.put(lock.key(), "")).await?;
+                // The guard must not pass after a put has detached the key from its lease. The put
+                // of a transaction keeps the key's revision of creation.
+                let detach = self.client.txn().put(lock.key(), "").commit();
+                self.call(&mut random, self.timeout, detach).await?;
                 let txn = self.client.txn().compare(lock.guard()).get(lock.key()).commit();
                 if let Some(Ok(result)) = self.call(&mut random, self.timeout, txn).await? {
                     rules::check_guard(&lock, &result)?;
