@@ -324,7 +324,7 @@ fn node_that_is_recovered_from_an_empty_log_stores_its_address_and_serves() -> V
 #[test]
 fn renumbered_key_is_no_second_write_of_a_program() {
     let seed = 984_033;
-    let options = RunOptions { seed, nodes: nodes_of(seed), minutes: 0.25, begin: Begin::Operator };
+    let options = RunOptions { seed, nodes: 3, minutes: 0.25, begin: Begin::Operator };
     let report = run(&options, None, false);
     assert_eq!(report.violation, None);
     assert!(report.marks.get(programs::rules::RENUMBERED) > 0);
