@@ -110,7 +110,11 @@ fn member_of_0_1_0_is_refused_until_it_is_upgraded() {
     cluster.args.extend(["--segment-size", "32MiB"].map(str::to_owned));
     cluster.nodes.iter_mut().for_each(|node| node.program = Some(old.clone()));
     cluster.form();
-    let before = client(&cluster.endpoints()).put(b"before", b"old").unwrap().last_seq;
+
+    // Today's client does not talk to 0.1.0.
+    let mut put = Command::new(old.with_file_name("beachctl"));
+    put.args(["--endpoints", &cluster.endpoints().join(","), "put", "before", "old"]);
+    let written = String::from_utf8(put.output().unwrap().stdout).unwrap();
 
     (1..=3).for_each(|node| _ = cluster.terminate(node));
     cluster.nodes[..2].iter_mut().for_each(|node| node.program = None);
@@ -120,7 +124,8 @@ fn member_of_0_1_0_is_refused_until_it_is_upgraded() {
         [1, 3].iter().all(|node| cluster.node(*node).log().contains("a version before 0.5.0"))
     });
     let mut writer = client(&cluster.endpoints()[..2]);
-    assert_eq!(writer.get(b"before").unwrap().unwrap().seq, before);
+    let seq = writer.get(b"before").unwrap().unwrap().seq;
+    assert!(written.contains(&format!("seq={} ", seq.0)), "{written}");
     writer.txn().put(b"after", b"new").commit().unwrap();
 
     restart(&mut cluster, 3, None);
