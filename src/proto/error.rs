@@ -296,8 +296,8 @@ pub struct ErrorReply {
     pub condition: Option<Box<ConditionFailed>>,
     /// With [`ErrorCode::Moved`], and only then: the region that has the key, if the node knows it.
     pub owner: Option<Box<Region>>,
-    /// What was expected and found, for a person. At most `MAX_ERROR_MESSAGE_BYTES` go on the
-    /// wire.
+    /// A readable text that says what was expected and found. At most `MAX_ERROR_MESSAGE_BYTES` go
+    /// on the wire.
     pub message: String,
 }
 

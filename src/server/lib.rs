@@ -14,7 +14,7 @@
 //! | `settings` | The `config`, `etcd_flags`, and the reload after SIGHUP |
 //! | `observation` | The log, `metrics`, the HTTP port, and the flight recorder |
 //! | `net` | The real network on mio, listeners, `tls_config`, and HTTP/1.1 framing |
-//! | `stepping` | The server on another system, for the simulator |
+//! | `stepping` | Lets the simulator run the server on its own system |
 //!
 //! Architecture invariant: only this crate uses mio, and only this crate and the crate `client` use
 //! sockets. This crate decides nothing about data. It refuses a request only if the bytes are

@@ -138,7 +138,7 @@ fn run(mut pipe: PipeReader, family: Family, clock: OsClock, mut deadline: Nanos
 
 /// Kills the process group of a command, and its descendants in other groups.
 pub(super) fn kill_family(family: Family, group: Pid) {
-    // A stopped group does no more work, and its children still name it as their parent.
+    // Stop the group first. It then no longer runs, but its children keep their parent ids.
     killpg(group, SIGSTOP).ok();
     // A member may start a process before it is killed.
     for _ in 0..MAX_SEARCHES {

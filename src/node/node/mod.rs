@@ -1,4 +1,4 @@
-//! [`Node`]: what a driver may call. The [`Router`] behind it does the work.
+//! [`Node`]: the methods that a driver may call. They pass the work to the [`Router`].
 
 use crate::EngineMachine;
 use crate::cluster::claims;
