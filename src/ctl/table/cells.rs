@@ -163,6 +163,8 @@ pub struct Evidence {
     pub has_needless_quotes: bool,
     /// A cell does not fit a typed column.
     pub is_not_typed: bool,
+    /// A cell has quotes that only a typed column explains.
+    pub has_typed_quotes: bool,
     /// A cell is `""`.
     pub has_empty_text: bool,
 }
@@ -288,7 +290,10 @@ impl Evidence {
             _ if given.is_some() || *has_both => None,
             // `443,993` may be a list, and `1.100.200` a version.
             (Some(cell), _) if !is_european || of_file != Some(decimal) => Some(cell),
-            (_, Some(cell)) if decimal == Decimal::Comma && !is_european => Some(cell),
+            // Other columns cannot show that `80,443` is no list.
+            (_, Some(cell)) if decimal == Decimal::Comma => {
+                Some(cell).filter(|_| !is_european || self.decimal().is_none())
+            }
             _ => None,
         };
         doubt.cloned().map_or(Ok(ColumnType::Number(decimal)), Err)

@@ -8,7 +8,8 @@
 //!
 //! Needless quotes mark a column as text. That does not suffice for a column with several types,
 //! with objects, or with text such as `1,5`. The writer puts needless quotes around the name of
-//! such a *typed* column, and around each of its texts.
+//! such a *typed* column, and around each of its texts. It also quotes a text that names a part of
+//! the key, so that the row does not look like a header.
 
 use crate::bulk::record::{Dialect, Field, Quoting, Record};
 use serde_json::value::RawValue;
@@ -31,11 +32,9 @@ pub struct Cell<'a> {
 }
 
 impl Cell<'_> {
-    /// Whether no writer would need its quotes. Some writers quote commas under any separator.
+    /// Whether no writer would need its quotes.
     pub fn has_needless_quotes(&self, separator: char) -> bool {
-        self.is_quoted
-            && !self.written.contains([separator, ',', '"', '\n', '\r'])
-            && self.written.trim_matches(' ').len() == self.written.len()
+        self.is_quoted && !needs_quotes(self.written, separator)
     }
 
     /// Whether the writer may have written it into a typed column.
@@ -57,11 +56,17 @@ impl Cell<'_> {
     }
 }
 
+/// Whether a writer may need quotes around this text. Some quote commas under any separator.
+pub fn needs_quotes(text: &str, separator: char) -> bool {
+    text.contains([separator, ',', '"', '\n', '\r']) || text.trim_matches(' ').len() < text.len()
+}
+
 fn is_container(text: &str) -> bool {
     text.starts_with(['{', '[']) && serde_json::from_str::<&RawValue>(text).is_ok()
 }
 
-fn looks_like_container(text: &str) -> bool {
+/// Whether a text is a JSON object or array, perhaps behind apostrophes.
+pub fn looks_like_container(text: &str) -> bool {
     is_container(text.trim_start_matches('\''))
 }
 
@@ -123,10 +128,11 @@ fn without_guard(text: &str) -> &str {
 /// Text as a cell of comma-separated values.
 pub fn text_cell(text: &str) -> Cow<'_, str> {
     // A spreadsheet may be set to other separators.
-    let needs_quotes = text.is_empty()
-        || text.contains([',', ';', '\t', '"', '\n', '\r'])
-        || text.trim_matches(' ').len() < text.len();
-    if needs_quotes || needs_guard(text) { quoted_cell(text).into() } else { text.into() }
+    let is_plain = !text.is_empty()
+        && !needs_quotes(text, ';')
+        && !needs_guard(text)
+        && !text.contains(['\t', '\u{feff}']);
+    if is_plain { text.into() } else { quoted_cell(text).into() }
 }
 
 /// Text as a cell in quotes.

@@ -1,5 +1,6 @@
 //! [`Grid`]: rows under a header, as aligned columns or as CSV.
 
+use super::layout::is_key_name;
 use super::visible::visible;
 use super::{cells, csv};
 use crate::cli::table_args::Decimal;
@@ -55,7 +56,9 @@ impl Kinds {
                 Some(known) if *known != kind => *known = Kind::Typed,
                 Some(_) => {}
                 // A name with quotes looks like that of a typed column.
-                None if csv::text_cell(name) != name => _ = self.0.insert(name.into(), Kind::Typed),
+                None if csv::text_cell(name) != name || name.trim() != name => {
+                    self.0.insert(name.into(), Kind::Typed);
+                }
                 None => drop(self.0.insert(name.into(), kind)),
             }
         }
@@ -65,6 +68,7 @@ impl Kinds {
 /// Prints a header and the rows of a table in one [`Style`].
 pub struct Grid<'a> {
     style: Style,
+    table: &'a Table,
     names: &'a [String],
     /// Of each column, in the cells of a terminal.
     widths: Vec<usize>,
@@ -73,10 +77,10 @@ pub struct Grid<'a> {
 
 impl<'a> Grid<'a> {
     /// A grid with these columns.
-    pub fn new(style: Style, names: &'a [String], kinds: &Kinds) -> Self {
+    pub fn new(style: Style, table: &'a Table, names: &'a [String], kinds: &Kinds) -> Self {
         let widths = names.iter().map(|name| visible(name).width()).collect();
         let kinds = names.iter().map(|name| kinds.0.get(name).copied()).collect();
-        Self { style, names, widths, kinds }
+        Self { style, table, names, widths, kinds }
     }
 
     /// Widens the columns for a row. Aligned rows are measured before the header is written.
@@ -134,6 +138,7 @@ impl<'a> Grid<'a> {
                 match kind {
                     Some(Kind::Typed) => self.text(text, csv::typed_text_cell),
                     Some(_) if cells::is_convertible(text) => self.text(text, csv::quoted_cell),
+                    _ if is_key_name(self.table, text) => self.text(text, csv::quoted_cell),
                     _ => self.text(text, plain_cell),
                 }
             }

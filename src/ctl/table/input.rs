@@ -26,6 +26,12 @@ impl Lines {
         self.lines.next(&mut self.bytes)
     }
 
+    /// The carriage returns at the end of the last line that are data if they are within quotes.
+    pub fn extra_returns(&self) -> usize {
+        let more = self.bytes.iter().rev().take_while(|byte| **byte == b'\r').count();
+        if self.lines.has_extra_return() { 1 + more } else { 0 }
+    }
+
     /// The last line that was read, without its end.
     pub fn text(&self) -> &str {
         let text = str::from_utf8(&self.bytes).expect("the reader decodes strictly");

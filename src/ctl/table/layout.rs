@@ -25,7 +25,7 @@ const SKIPPED: &str = "-";
 pub struct Layout {
     /// The character between cells.
     pub separator: char,
-    /// For each column, whether its name marks it as [typed](super::csv).
+    /// For each column, whether its name has the quotes of a [typed](super::csv) column.
     pub typed: Vec<bool>,
     /// The header has a name without quotes.
     pub has_plain_name: bool,
@@ -49,9 +49,16 @@ struct Candidate {
     end: usize,
     separator: char,
     cells: Vec<String>,
-    /// For each cell, whether it has needless quotes.
-    marked: Vec<bool>,
+    /// For each cell, whether it is in quotes.
+    quoted: Vec<bool>,
     has_plain_cell: bool,
+}
+
+impl Candidate {
+    /// Each cell, and whether it is in quotes.
+    fn quoted_cells(&self) -> impl Iterator<Item = (&str, bool)> + Clone {
+        self.cells.iter().map(String::as_str).zip(self.quoted.iter().copied())
+    }
 }
 
 /// The first lines of a file.
@@ -95,11 +102,15 @@ impl Layout {
 
     /// Whether a record below the header repeats it, as in files that were joined. If the header
     /// has only one name, the record is a row.
-    pub fn repeats_header(&self, cells: &[Cell]) -> Result<bool, &'static str> {
+    pub fn repeats_header(&self, table: &Table, cells: &[Cell]) -> Result<bool, &'static str> {
         let Some((_, header)) = &self.header else { return Ok(false) };
         let names = || header.iter().filter(|name| !name.is_empty());
         let is_there = |name: &String| cells.iter().any(|cell| same_name(cell.text, name));
-        match names().all(is_there) && names().nth(1).is_some() {
+        let is_marked = || {
+            let quoted = cells.iter().map(|cell| (cell.text, cell.is_quoted));
+            is_marked_as_row(table, &self.typed, quoted)
+        };
+        match names().all(is_there) && names().nth(1).is_some() && !is_marked() {
             true if same_names(header, cells) => Ok(true),
             true => Err(
                 "the header is repeated with different columns; split the file here, and load each file separately",
@@ -149,7 +160,7 @@ impl Head<'_> {
             line,
             end: line + more_lines + 1,
             separator,
-            marked: cells.iter().map(|cell| cell.has_needless_quotes(separator)).collect(),
+            quoted: cells.iter().map(|cell| cell.is_quoted).collect(),
             has_plain_cell: cells.iter().any(|cell| !cell.is_quoted && !cell.text.is_empty()),
             cells: cells.iter().map(|cell| cell.text.to_owned()).collect(),
         })
@@ -176,7 +187,11 @@ impl Head<'_> {
         };
         let mut doubt = None;
         for rival in headers {
-            if same_names(&header.cells, &rival.cells) || is_in_a_cell(header, rival, records) {
+            if same_names(&header.cells, &rival.cells)
+                || is_in_a_cell(header, rival, records)
+                || fits(header, rival)
+                    && is_marked_as_row(self.table, self.marks(header), rival.quoted_cells())
+            {
                 continue;
             }
             let width_at = |line| {
@@ -228,7 +243,14 @@ impl Head<'_> {
     }
 
     fn is_key(&self, name: &str) -> bool {
-        self.table.key().iter().any(|part| same_name(name, &part.name))
+        is_key_name(self.table, name)
+    }
+
+    /// For each name of a header, whether it has quotes. Many writers put quotes around all names,
+    /// so the result is empty unless a part of the key has none.
+    fn marks<'c>(&self, header: &'c Candidate) -> &'c [bool] {
+        let has_marks = header.quoted_cells().any(|(name, quoted)| self.is_key(name) && !quoted);
+        if has_marks { &header.quoted } else { &[] }
     }
 
     /// Whether `rival` has a number where `header` names the key, as in `2,ID,Boise`.
@@ -288,24 +310,28 @@ impl Head<'_> {
                 format!("the lines above line {header} are skipped, such as {line}")
             });
         }
-        // Many writers put quotes around all names, so that marks nothing.
-        let mut names_and_marks = top.cells.iter().zip(&top.marked);
-        let has_marks =
-            is_header && names_and_marks.any(|(name, marked)| self.is_key(name) && !marked);
+        let marks = if is_header { self.marks(top) } else { &[] };
+        // A marked name is exact, even if it is empty.
+        let exact = if self.args.columns.is_empty() { marks } else { &[] };
         Ok(Layout {
             separator: top.separator,
-            typed: if has_marks { top.marked.clone() } else { Vec::new() },
+            typed: marks.to_vec(),
             has_plain_name: is_header && top.has_plain_cell,
             header: is_header.then(|| (top.line + 1, top.cells.clone())),
             first_row_line: 1 + if is_header { top.end } else { top.line } as u64,
-            names: self.column_names(names)?,
-            width: width(names),
+            names: self.column_names(names, exact)?,
+            width: width(names).max(exact.iter().rposition(|is| *is).map_or(0, |last| last + 1)),
             remarks,
         })
     }
 
-    fn column_names(&self, written: &[String]) -> Result<Vec<Option<String>>, String> {
+    fn column_names(
+        &self,
+        written: &[String],
+        exact: &[bool],
+    ) -> Result<Vec<Option<String>>, String> {
         let name = |(at, name): (usize, &String)| match name.trim() {
+            _ if exact.get(at) == Some(&true) => Some(name.clone()),
             "" => Some(format!("column_{}", at + 1)),
             SKIPPED if !self.args.columns.is_empty() => None,
             name => Some(name.to_owned()),
@@ -341,6 +367,23 @@ fn first_lines(input: &Input) -> Result<Vec<String>, String> {
         head.push(lines.text().to_owned());
     }
     Ok(head)
+}
+
+/// Whether a text names a part of the table's key.
+pub fn is_key_name(table: &Table, text: &str) -> bool {
+    table.key().iter().any(|part| same_name(text, &part.name))
+}
+
+/// Whether `table scan` has quoted the names of the key in a record, to tell it from the header
+/// with these `marks`. The header of a file from another writer has quotes around all names or none.
+fn is_marked_as_row<'a>(
+    table: &Table,
+    marks: &[bool],
+    mut cells: impl Iterator<Item = (&'a str, bool)> + Clone,
+) -> bool {
+    !marks.is_empty()
+        && cells.clone().all(|(text, is_quoted)| is_quoted || !is_key_name(table, text))
+        && (marks.contains(&true) || cells.any(|(text, is_quoted)| !is_quoted && !text.is_empty()))
 }
 
 /// The first of the records with the most cells.

@@ -103,7 +103,7 @@ fn print_dry_run(checked: &Checked<'_>, table: &Table, is_json: bool) -> Result<
     }
     writeln!(out, "first rows:")?;
     let names: Vec<String> = columns.into_iter().map(|(name, _)| name).collect();
-    let mut grid = Grid::new(Style::Aligned, &names, &Kinds::default());
+    let mut grid = Grid::new(Style::Aligned, table, &names, &Kinds::default());
     sample.iter().for_each(|row| grid.measure(row));
     grid.write_header(&mut out)?;
     sample.iter().try_for_each(|row| grid.write_row(&mut out, row))?;

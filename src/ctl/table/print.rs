@@ -164,7 +164,7 @@ fn with_header(
         }
         Ok(())
     };
-    let mut grid = Grid::new(style, names.unwrap_or(&key), &kinds);
+    let mut grid = Grid::new(style, table, names.unwrap_or(&key), &kinds);
     if style == Style::Aligned {
         each_row(&mut |row| {
             grid.measure(row);

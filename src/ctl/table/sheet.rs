@@ -102,8 +102,14 @@ impl<'a> Sheet<'a> {
             self.first_line = lines.lines.number();
         }
         let is_above_rows = self.first_line < self.layout.first_row_line;
-        self.record.add_line(if is_above_rows { b"" } else { lines.text().as_bytes() });
-        if lines.lines.has_extra_return() {
+        // Within quotes, a byte-order mark is data.
+        let marks = if self.record.is_open() { lines.lines.removed_marks() } else { 0 };
+        match marks {
+            _ if is_above_rows => self.record.add_line(b""),
+            0 => self.record.add_line(lines.text().as_bytes()),
+            _ => self.record.add_line(("\u{feff}".repeat(marks) + lines.text()).as_bytes()),
+        }
+        for _ in 0..lines.extra_returns() {
             self.record.keep_return();
         }
     }
@@ -122,7 +128,7 @@ impl<'a> Sheet<'a> {
         if is_skipped || cells.iter().all(|cell| cell.text.is_empty()) {
             return Ok(Entry::Nothing);
         }
-        if self.layout.repeats_header(&cells)? {
+        if self.layout.repeats_header(self.table, &cells)? {
             return Ok(Entry::Header);
         }
         self.layout.check_width(&cells)?;

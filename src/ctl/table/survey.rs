@@ -2,7 +2,7 @@
 //! collects the remarks. It refuses a file that has two plausible meanings.
 
 use super::cells::{self, ColumnType, Evidence};
-use super::csv::{Cell, KEEP_QUOTES};
+use super::csv::{self, Cell, KEEP_QUOTES};
 use super::format::{Checked, FileRow, Summary};
 use super::input::Lines;
 use super::layout::{Layout, same_name};
@@ -179,13 +179,15 @@ impl<'a> Survey<'a> {
             }
             // Other writers also quote names, but only `table scan` writes nothing but JSON without
             // quotes.
+            let evidence = &self.findings.evidence[index];
             let is_typed = self.sheet.layout().typed.get(column.at) == Some(&true)
                 && separator == ','
                 && given.is_none()
-                && !self.findings.evidence[index].is_not_typed;
+                && !evidence.is_not_typed
+                && (evidence.has_typed_quotes || !csv::needs_quotes(&column.name, separator));
             if is_typed {
                 self.sheet.set_type(index, ColumnType::Typed);
-            } else if !self.sheet.has_marks || !self.findings.evidence[index].has_needless_quotes {
+            } else if !self.sheet.has_marks || !evidence.has_needless_quotes {
                 open.push(index);
             }
         }
@@ -260,9 +262,12 @@ impl Findings {
                 Some(cell) if cell.text.is_empty() => evidence.has_empty_text = true,
                 Some(cell) => {
                     evidence.add(line, cell.text);
-                    evidence.is_not_typed |=
-                        layout.typed.get(column.at) == Some(&true) && !cell.is_typed();
                     evidence.has_needless_quotes |= cell.has_needless_quotes(layout.separator);
+                    if layout.typed.get(column.at) == Some(&true) {
+                        evidence.is_not_typed |= !cell.is_typed();
+                        evidence.has_typed_quotes |=
+                            evidence.has_needless_quotes || csv::looks_like_container(cell.text);
+                    }
                 }
                 None => {}
             }

@@ -290,6 +290,13 @@ fn doubtful_layout_needs_an_option() {
         ("k;\"c d\"\na;1.234\n", "", "--decimal", "--decimal comma", r#"{"k": "a", "c d": 1234}"#),
         ("k,c\na,\"1,2\"\n", "", "--decimal", "--decimal comma", r#"{"k": "a", "c": 1.2}"#),
         ("k\tc\na\t80,443\nb\t22,8080\n", "", "--text", "--text c", r#"{"k": "a", "c": "80,443"}"#),
+        (
+            "k;c;d\na;80,443;17,5\n",
+            "",
+            "--decimal comma, or --text",
+            "--text c",
+            r#"{"k": "a", "c": "80,443", "d": 17.5}"#,
+        ),
         ("k;c\na;1.100.200\n", "", "--text", "--text c", r#"{"k": "a", "c": "1.100.200"}"#),
         (
             "k,c,\na,17,5\n",
@@ -332,6 +339,7 @@ fn surprises_are_reported() {
     for (file, remark) in [
         ("Report\nk,v\na,1\n", "the lines above line 2 are skipped"),
         ("k,v\na,1\nK,V\nb,2\n", "line 3 repeats the header"),
+        ("k,v\na,1\n\"k\",\"v\"\nb,2\n", "line 3 repeats the header"),
         ("k,v\na,17", "check that the file is complete"),
         ("k,v\n", "the file has no rows"),
         ("k,v\na,\"\nb,\"\n", "a quote in line 2 joins several lines to \"\\nb,\""),
@@ -474,6 +482,9 @@ fn written_csv_loads_back_with_the_same_types() {
         r#""443,993""#,
         r#""""#,
         r#""a\r\nb""#,
+        r#""a\r\r\nb""#,
+        "\"\u{feff}a\\n\u{feff}b\"",
+        r#""k""#,
         r#""[1]""#,
         r#""'[1]""#,
         r#""-5""#,
@@ -481,17 +492,33 @@ fn written_csv_loads_back_with_the_same_types() {
         "[1]",
         r#"{"a":"b,c"}"#,
     ];
-    let table = Table::new("t", ["k".parse().unwrap()]).unwrap();
-    let names = ["k".to_owned(), "v".to_owned()];
     for pair in values.iter().flat_map(|one| values.map(|other| [*one, other])) {
-        let texts =
-            [("1", pair[0]), ("b", pair[1])].map(|(k, v)| format!(r#"{{"k": "{k}", "v": {v}}}"#));
-        let rows = texts.each_ref().map(|text| Row::parse(text.as_bytes()).unwrap());
-        let (mut kinds, mut file) = (Kinds::default(), Vec::new());
-        rows.iter().for_each(|row| kinds.add(&table, row));
-        let grid = Grid::new(Style::Csv { is_terminal: false }, &names, &kinds);
-        grid.write_header(&mut file).unwrap();
-        rows.iter().for_each(|row| grid.write_row(&mut file, row).unwrap());
-        assert_eq!(read_with("k", &file, "").unwrap().0, texts, "{}", file.escape_ascii());
+        assert_loads_back("v", [("1", pair[0]), ("b", pair[1])]);
     }
+}
+
+#[test]
+fn written_csv_loads_back_with_any_names() {
+    for name in ["v", "", " v ", "\u{a0}v", "a,b", "a;b", "=v"] {
+        let own = format!("\"{name}\"");
+        for pair in [["5", "6"], ["5", r#""x""#], [r#"{"a":1}"#, "5"], [&own, r#""k""#]] {
+            assert_loads_back(name, [("k", pair[0]), ("\u{feff}b", pair[1])]);
+            assert_loads_back(name, [("K", pair[0]), ("k", pair[1])]);
+        }
+    }
+}
+
+/// Writes and loads rows with the key `k` and one more column.
+fn assert_loads_back(name: &str, rows: [(&str, &str); 2]) {
+    let table = Table::new("t", ["k".parse().unwrap()]).unwrap();
+    let names = ["k".to_owned(), name.to_owned()];
+    let texts = rows.map(|(k, v)| format!(r#"{{"k": "{k}", "{name}": {v}}}"#));
+    let rows = texts.each_ref().map(|text| Row::parse(text.as_bytes()).unwrap());
+    let (mut kinds, mut file) = (Kinds::default(), Vec::new());
+    rows.iter().for_each(|row| kinds.add(&table, row));
+    let grid = Grid::new(Style::Csv { is_terminal: false }, &table, &names, &kinds);
+    grid.write_header(&mut file).unwrap();
+    rows.iter().for_each(|row| grid.write_row(&mut file, row).unwrap());
+    let loaded = read_with("k", &file, "").map(|(rows, _)| rows);
+    assert_eq!(loaded, Ok(texts.into()), "{}", file.escape_ascii());
 }

@@ -57,6 +57,8 @@ pub struct TextLines {
     /// Bytes read from the file, the buffers included.
     source: Rc<Cell<u64>>,
     last: LineEnd,
+    /// The byte-order marks at the beginning of the last line.
+    removed_marks: usize,
     /// How the first line ended.
     first: LineEnd,
     /// The advice for bytes that cannot be decoded.
@@ -104,6 +106,7 @@ impl TextLines {
             converted: 0,
             source,
             last,
+            removed_marks: 0,
             first,
             advice: "name its encoding with --encoding, such as windows-1252",
         }
@@ -153,9 +156,8 @@ impl TextLines {
             _ => LineEnd::Windows,
         };
         line.truncate(length);
-        while line.starts_with(MARK) {
-            line.drain(..MARK.len());
-        }
+        self.removed_marks = line.chunks(MARK.len()).take_while(|bytes| *bytes == MARK).count();
+        line.drain(..self.removed_marks * MARK.len());
         if line.len() > self.line_bytes_max || (read == read_max && !has_feed) {
             let why = format!("longer than any key and value{}", self.lone_returns(line));
             // It may go on, so that the file is not cut off here.
@@ -204,6 +206,11 @@ impl TextLines {
         Some(format!(
             "line {line}, the last one, does not end with a newline; check that the file is complete"
         ))
+    }
+
+    /// The number of byte-order marks that the last line began with.
+    pub const fn removed_marks(&self) -> usize {
+        self.removed_marks
     }
 
     /// Whether the last line has ended with `\r\n`, although the first one has ended with `\n`.
