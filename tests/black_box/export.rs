@@ -29,12 +29,26 @@ fn bytes_survive_a_move() {
     old.put(b"empty", b"").unwrap();
     assert_eq!(source.ctl(&["export", "--prefix", "em"]).ok(), line("empty", ""));
     let binary = "{\"key_base64\":\"/w==\",\"value_base64\":\"/w==\"}\n";
-    assert_eq!(source.ctl(&["export", "\\xff", "--escapes", "--stale"]).ok(), binary);
+    assert_eq!(source.ctl(&["export", "\\xff", "--escapes"]).ok(), binary);
 
     let file = source.scratch().join("all.ndjson");
     std::fs::write(&file, source.ctl(&["export"]).ok()).unwrap();
     let result = target.ctl(&["import", file.to_str().unwrap()]).ok();
     assert!(result.starts_with("imported 7 lines in 1 batches"), "{result}");
+    assert_eq!(pairs(&target), pairs(&source));
+}
+
+#[test]
+fn stale_export_does_not_make_a_lock_permanent() {
+    let (source, target) = (Beachd::start(), Beachd::start());
+    source.ctl(&["put", "lock", "held", "--ttl", "10m"]).ok();
+    let stale = source.ctl(&["export", "--stale"]).ok();
+
+    for import in [&["import", "-"][..], &["import", "--skip-leased", "-"]] {
+        target.ctl_with(import, stale.as_bytes()).fails(1, "--drop-leases");
+    }
+    assert!(pairs(&target).is_empty());
+    target.ctl_with(&["import", "--drop-leases", "-"], stale.as_bytes()).ok();
     assert_eq!(pairs(&target), pairs(&source));
 }
 

@@ -39,7 +39,8 @@ pub fn run(session: &mut Session, args: &Export) -> Result<(), Failure> {
         let mut document = line::encode(&entry.key, &entry.value);
 
         match leases.as_mut().map(|leases| leases.next(&entry.key, entries.snapshot())) {
-            None | Some(Ok(LeaseId::ZERO)) => {}
+            None => document["lease"] = line::UNKNOWN_LEASE.into(),
+            Some(Ok(LeaseId::ZERO)) => {}
             Some(Ok(lease)) => {
                 leased.add(&entry.key);
                 if skips_leased {
@@ -56,6 +57,9 @@ pub fn run(session: &mut Session, args: &Export) -> Result<(), Failure> {
     out.flush()?;
 
     leased.report(skips_leased);
+    if leases.is_none() {
+        eprintln!("beachctl: a stale export cannot see leases, so import will need --drop-leases");
+    }
     let source = match entries.has_one_snapshot() {
         true => format!("at snapshot {}", entries.snapshot()),
         false => format!("from {} regions, each at its own snapshot", entries.snapshots().len()),

@@ -2,7 +2,7 @@
 
 use super::chunks::Source;
 use super::export::leases::LeasedKeys;
-use super::export::line::{self, MAX_LINE_BYTES};
+use super::export::line::{self, Leased, MAX_LINE_BYTES};
 use super::input::Input;
 use super::load::{self, Mode, refused};
 use super::progress::Progress;
@@ -54,15 +54,23 @@ impl<'a> Entries<'a> {
 
     /// Reads the last line into `entry`, and returns whether it is imported.
     fn decode(&mut self) -> Result<bool, String> {
-        let had_lease;
-        (self.entry, had_lease) = line::decode(&self.line)?;
+        let leased;
+        (self.entry, leased) = line::decode(&self.line)?;
         let key = &self.entry[0];
         // The client would refuse the whole batch, without the number of the line.
         if key.starts_with(RESERVED_KEY_PREFIX) {
             return Err(BatchError::ReservedKey.to_string());
         }
-        if !had_lease || self.args.drop_leases {
+        if leased == Leased::No || self.args.drop_leases {
             return Ok(true);
+        }
+        if leased == Leased::Unknown {
+            return Err(format!(
+                "the key {} may have had a lease, which export --stale cannot see. An imported key \
+                 never expires, so a lock would stay held. Export again without --stale, or use \
+                 --drop-leases to make all keys permanent",
+                quote(key)
+            ));
         }
         if self.args.skip_leased {
             self.skipped.add(key);

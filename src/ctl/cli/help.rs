@@ -369,6 +369,7 @@ const PAGES: &[Page] = &[
         json: &[
             "The output is always JSON. Lines: {\"key\"|\"key_base64\",\"value\"|\"value_base64\",\"lease\"?}",
             "\"key\" and \"value\" are the data without escapes. Data that is not UTF-8 is in base64.",
+            "With --stale and without --skip-leased, \"lease\" is \"unknown\" in every line.",
         ],
         no: "the snapshot is not in the history",
     },

@@ -13,6 +13,17 @@ use serde_json::{Value, json};
 /// Every byte of a key and a value as `\u0000`, and the names of the fields.
 pub const MAX_LINE_BYTES: usize = 6 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1024;
 
+/// The field `lease` of a key that may have one.
+pub const UNKNOWN_LEASE: &str = "unknown";
+
+/// Whether an exported key had a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Leased {
+    No,
+    Yes,
+    Unknown,
+}
+
 /// Other fields are refused, because `key` has escapes in the output of other commands.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -21,7 +32,7 @@ struct Fields {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
-    lease: Option<u64>,
+    lease: Option<Value>,
 }
 
 /// The document of one line.
@@ -37,7 +48,7 @@ pub fn encode(key: &[u8], value: &[u8]) -> Value {
 }
 
 /// The key and the value of a line, and whether the key had a lease.
-pub fn decode(line: &[u8]) -> Result<([Vec<u8>; 2], bool), String> {
+pub fn decode(line: &[u8]) -> Result<([Vec<u8>; 2], Leased), String> {
     if !line.trim_ascii_start().starts_with(b"{") {
         return Err(r#"expected {"key":…,"value":…}, as beachctl export writes it"#.into());
     }
@@ -47,7 +58,14 @@ pub fn decode(line: &[u8]) -> Result<([Vec<u8>; 2], bool), String> {
         false => shorten(&error.to_string().replace(" at line 1 column ", " at column ")),
     })?;
     let key = bytes_of("key", fields.key, fields.key_base64)?;
-    Ok(([key, bytes_of("value", fields.value, fields.value_base64)?], fields.lease > Some(0)))
+    let leased = match fields.lease {
+        None => Leased::No,
+        Some(id) if id == 0 => Leased::No,
+        Some(id) if id.is_u64() => Leased::Yes,
+        Some(text) if text == UNKNOWN_LEASE => Leased::Unknown,
+        Some(_) => return Err(format!("expected an id or {UNKNOWN_LEASE:?} in the field lease")),
+    };
+    Ok(([key, bytes_of("value", fields.value, fields.value_base64)?], leased))
 }
 
 /// Makes a message of the parser safe for a terminal. It may quote any text of the file.
@@ -103,6 +121,7 @@ mod tests {
             (r#"{"key":"a","key_base64":"YQ==","value":""}"#, "one of the fields key and"),
             (r#"{"key":"a","key":"b","value":""}"#, "duplicate field"),
             (r#"{"key":"a","value":7}"#, "expected a string at column 20"),
+            (r#"{"key":"a","value":"","lease":"7"}"#, "in the field lease"),
             (r#"{"key":"a","value_base64":"?"}"#, "value_base64 is invalid"),
             (r#"{"type":"entry","key":"a","value":"1"}"#, "unknown field `type`"),
             (r#"{"key":"a","value":""}{"key":"b","value":""}"#, "trailing characters"),
