@@ -1,4 +1,4 @@
-//! What every [`Machine`] does, run over the engine and over its twin in a map.
+//! The state machine without a node: its rows, its history, and the transfer of its snapshots.
 
 use crate::EngineMachine;
 use crate::MachineOutcome;
@@ -8,11 +8,12 @@ use crate::SnapshotSink;
 use crate::SnapshotSource;
 use crate::replica::machine::*;
 use crate::test_requests::put_batch;
-use crate::testing::map_machine::MapMachine;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch};
+use beachdb_base::change::{Change, ChangeKind, ChangesOf};
 use beachdb_base::{
     InternalOp, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term, checksum,
 };
+use beachdb_base::{KeyVersion, LeaseId, txn};
 use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::sim::{self, SimHandles};
 use beachdb_env::{Completion, Env, Lane};
@@ -21,44 +22,21 @@ use std::sync::Arc;
 
 type Rows = Vec<(Vec<u8>, Bytes)>;
 
-/// A machine that can be made, and found again by a new process.
-pub(super) trait Kind: Machine {
-    fn make(env: &Env) -> Self;
-    fn reopen(self, env: &Env) -> Self;
-}
-
-impl Kind for EngineMachine {
-    fn make(env: &Env) -> Self {
-        Self::new(Engine::open(env, EngineOptions::new("db/engine")).unwrap())
-    }
-
-    fn reopen(self, env: &Env) -> Self {
-        drop(self);
-        Self::make(env)
-    }
-}
-
-impl Kind for MapMachine {
-    fn make(env: &Env) -> Self {
-        Self::with_jobs(Arc::clone(&env.jobs))
-    }
-
-    fn reopen(self, _env: &Env) -> Self {
-        self.restarted()
-    }
+fn open(env: &Env) -> EngineMachine {
+    EngineMachine::new(Engine::open(env, EngineOptions::new("db/engine")).unwrap())
 }
 
 /// One machine in a world of its own.
-pub(super) struct Place<M> {
+pub(super) struct Place {
     env: Env,
     sim: SimHandles,
-    pub machine: M,
+    pub machine: EngineMachine,
 }
 
-impl<M: Kind> Place<M> {
+impl Place {
     pub fn new(seed: u64) -> Self {
         let (env, sim) = sim::env(seed);
-        let machine = M::make(&env);
+        let machine = open(&env);
         Self { env, sim, machine }
     }
 
@@ -110,7 +88,8 @@ impl<M: Kind> Place<M> {
     fn reopen(self) -> Self {
         let Self { env, sim, machine } = self;
         sim.jobs.abandon();
-        let machine = machine.reopen(&env);
+        drop(machine);
+        let machine = open(&env);
         Self { env, sim, machine }
     }
 
@@ -176,8 +155,8 @@ fn membership() -> (LogIndex, Membership) {
 }
 
 /// Entries 1 to 6 flushed, 7 not.
-fn sender<M: Kind>() -> Place<M> {
-    let mut from = Place::<M>::new(1);
+fn sender() -> Place {
+    let mut from = Place::new(1);
     for n in 1..=6 {
         from.put(&format!("k{}", n % 4), &n.to_string(), Some(&format!("r{n}")));
     }
@@ -194,32 +173,10 @@ fn rows(value: &'static str) -> Rows {
     vec![([RESERVED_KEY_PREFIX, b"row"].concat(), Bytes::from(value))]
 }
 
-macro_rules! for_every_machine {
-    ($($test:ident)*) => {
-        mod engine {
-            $(#[test] fn $test() { super::$test::<crate::EngineMachine>(); })*
-        }
-        mod map {
-            $(#[test] fn $test() { super::$test::<crate::testing::MapMachine>(); })*
-        }
-    };
-}
-
-for_every_machine! {
-    // Guarantee: S9
-    internal_rows_follow_the_batch_of_their_entry
-    a_snapshot_is_what_is_durable_and_replaces_everything
-    pitfall_26_a_snapshot_carries_membership_and_the_rows_of_sessions
-    a_snapshot_that_is_not_newer_is_refused
-    a_damaged_or_incomplete_stream_changes_nothing
-    pieces_out_of_order_are_refused
-    a_source_stays_readable_while_its_machine_moves_on
-    an_install_behind_a_running_flush_wins
-    reads_below_what_the_snapshot_can_answer_are_refused
-}
-
-fn internal_rows_follow_the_batch_of_their_entry<M: Kind>() {
-    let mut place = Place::<M>::new(1);
+/// Guarantee: S9
+#[test]
+fn internal_rows_follow_the_batch_of_their_entry() {
+    let mut place = Place::new(1);
     let row = |name: &[u8]| [RESERVED_KEY_PREFIX, name].concat();
     let mut batch = WriteBatch::new();
     batch.put(b"a", b"1").unwrap();
@@ -246,18 +203,19 @@ fn internal_rows_follow_the_batch_of_their_entry<M: Kind>() {
     assert_eq!(place.reopen().machine.internal_rows().unwrap(), left);
 }
 
-fn a_snapshot_is_what_is_durable_and_replaces_everything<M: Kind>() {
-    let mut from = Place::<M>::new(1);
+#[test]
+fn a_snapshot_is_what_is_durable_and_replaces_everything() {
+    let mut from = Place::new(1);
     assert!(from.machine.file_snapshot(membership()).is_none(), "nothing is durable");
     from.put("k", "v", None);
     assert!(from.machine.file_snapshot(membership()).is_none(), "nothing is durable");
 
-    let mut from = sender::<M>();
+    let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
     let at = (source.meta().index, source.meta().term);
     assert_eq!(at, (LogIndex(6), Term(3)), "no flush is forced");
     for piece in [1, 50, 1 << 20] {
-        let mut to = Place::<M>::new(2);
+        let mut to = Place::new(2);
         to.put("old", "1", Some("old"));
         to.flush();
         to.put("old", "2", None);
@@ -276,7 +234,7 @@ fn a_snapshot_is_what_is_durable_and_replaces_everything<M: Kind>() {
         // The next entry is applied on top, and the machine can send itself.
         to.put("after", "7", None);
         to.flush();
-        let mut third = Place::<M>::new(3);
+        let mut third = Place::new(3);
         let again = to.machine.file_snapshot(membership()).unwrap();
         let sink = third.receive(&*again, 100);
         third.install(sink).unwrap();
@@ -285,11 +243,12 @@ fn a_snapshot_is_what_is_durable_and_replaces_everything<M: Kind>() {
     }
 }
 
-fn pitfall_26_a_snapshot_carries_membership_and_the_rows_of_sessions<M: Kind>() {
-    let mut from = sender::<M>();
+#[test]
+fn pitfall_26_a_snapshot_carries_membership_and_the_rows_of_sessions() {
+    let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
     assert_eq!(source.meta().membership, membership());
-    let mut to = Place::<M>::new(2);
+    let mut to = Place::new(2);
     to.put("old", "1", Some("another row"));
     let sink = to.receive(&*source, 64);
     assert_eq!(to.install(sink).unwrap(), rows("r6"), "those at the snapshot, not later ones");
@@ -297,10 +256,11 @@ fn pitfall_26_a_snapshot_carries_membership_and_the_rows_of_sessions<M: Kind>() 
     assert_eq!(to.reopen().machine.internal_rows().unwrap(), rows("r6"));
 }
 
-fn a_snapshot_that_is_not_newer_is_refused<M: Kind>() {
-    let mut from = sender::<M>();
+#[test]
+fn a_snapshot_that_is_not_newer_is_refused() {
+    let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
-    let mut to = Place::<M>::new(2);
+    let mut to = Place::new(2);
     for n in 1..=5 {
         to.put("k", &n.to_string(), Some("r"));
     }
@@ -313,11 +273,12 @@ fn a_snapshot_that_is_not_newer_is_refused<M: Kind>() {
     assert_eq!(to.get(b"k", None).unwrap(), Some(Bytes::from("6")));
 }
 
-fn a_damaged_or_incomplete_stream_changes_nothing<M: Kind>() {
-    let mut from = sender::<M>();
+#[test]
+fn a_damaged_or_incomplete_stream_changes_nothing() {
+    let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
     let stream = from.run(Lane::Read, source.read(0, usize::MAX)).unwrap().0;
-    let mut to = Place::<M>::new(2);
+    let mut to = Place::new(2);
     to.put("old", "1", None);
     for at in (0..stream.len()).step_by(5) {
         let mut bad = stream.to_vec();
@@ -343,10 +304,11 @@ fn a_damaged_or_incomplete_stream_changes_nothing<M: Kind>() {
     assert_eq!(to.all(), expected());
 }
 
-fn pieces_out_of_order_are_refused<M: Kind>() {
-    let mut from = sender::<M>();
+#[test]
+fn pieces_out_of_order_are_refused() {
+    let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
-    let mut to = Place::<M>::new(2);
+    let mut to = Place::new(2);
     let total = source.meta().bytes as usize;
     for (offset, len) in [(1, 1), (0, total + 1)] {
         let mut sink = to.machine.begin_install(source.meta()).unwrap();
@@ -356,8 +318,9 @@ fn pieces_out_of_order_are_refused<M: Kind>() {
     }
 }
 
-fn a_source_stays_readable_while_its_machine_moves_on<M: Kind>() {
-    let mut from = sender::<M>();
+#[test]
+fn a_source_stays_readable_while_its_machine_moves_on() {
+    let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
     let stream = from.run(Lane::Read, source.read(0, usize::MAX)).unwrap();
     // Sent while a flush is running, and after it.
@@ -368,7 +331,7 @@ fn a_source_stays_readable_while_its_machine_moves_on<M: Kind>() {
     from.settle();
     assert_eq!(from.machine.durable_applied().0, LogIndex(7));
     // And after everything was replaced.
-    let mut other = Place::<M>::new(9);
+    let mut other = Place::new(9);
     for n in 0..20 {
         other.put("other", &n.to_string(), None);
     }
@@ -382,11 +345,12 @@ fn a_source_stays_readable_while_its_machine_moves_on<M: Kind>() {
     assert_eq!(from.run(Lane::Read, source.read(stream.0.len() as u64, 5)).unwrap().0, "");
 }
 
-fn an_install_behind_a_running_flush_wins<M: Kind>() {
+#[test]
+fn an_install_behind_a_running_flush_wins() {
     for held in [Lane::Flush, Lane::Manifest] {
-        let mut from = sender::<M>();
+        let mut from = sender();
         let source = from.machine.file_snapshot(membership()).unwrap();
-        let mut to = Place::<M>::new(2);
+        let mut to = Place::new(2);
         to.put("old", "1", None);
         let sink = to.receive(&*source, 1_000);
         to.sim.jobs.hold(held, true);
@@ -404,9 +368,10 @@ fn an_install_behind_a_running_flush_wins<M: Kind>() {
     }
 }
 
-fn reads_below_what_the_snapshot_can_answer_are_refused<M: Kind>() {
-    let mut from = Place::<M>::new(1);
-    let mut to = Place::<M>::new(2);
+#[test]
+fn reads_below_what_the_snapshot_can_answer_are_refused() {
+    let mut from = Place::new(1);
+    let mut to = Place::new(2);
     for n in 1..=4 {
         to.put("k", &n.to_string(), None);
     }
@@ -414,7 +379,7 @@ fn reads_below_what_the_snapshot_can_answer_are_refused<M: Kind>() {
     assert_eq!(to.get(b"k", Some(held)).unwrap(), Some(Bytes::from("4")));
     for n in 1..=6 {
         from.put("k", &n.to_string(), None);
-        // So that old versions may go, in either machine.
+        // So that old versions may be dropped.
         let seq = from.machine.snapshot();
         from.machine.release_snapshot(seq);
     }
@@ -427,4 +392,94 @@ fn reads_below_what_the_snapshot_can_answer_are_refused<M: Kind>() {
     assert!(matches!(fault, ReadFault::SnapshotTooOld { .. }), "{fault}");
     assert_eq!(to.get(b"k", None).unwrap(), Some(Bytes::from("6")));
     to.machine.release_snapshot(held);
+}
+
+impl Place {
+    /// The changes of `b..y` from `from` on, which are read in pieces of `max_bytes`.
+    fn changes(&self, from: u64, max_bytes: usize) -> Result<Vec<Change>, ReadFault> {
+        let last = self.machine.last_seq();
+        let mut all = Vec::new();
+        let mut from = SequenceNumber(from);
+        while from <= last {
+            let through = SequenceNumber::MAX;
+            let of = ChangesOf { start: b"b", end: Some(b"y"), from, through, max_bytes };
+            let found = self.machine.changes(&of)?.wait()?;
+            assert!(found.through >= from && found.through <= last);
+            all.extend(found.changes);
+            from = found.through.next();
+        }
+        Ok(all)
+    }
+
+    /// Applies a batch with a range delete, and then a transaction. Each also writes a row. Returns
+    /// the changes that they make in `b..y`.
+    fn write_round(&mut self, round: u8) -> Vec<Change> {
+        let before = self.machine.last_seq().0;
+        let seq = |n| SequenceNumber(before + n);
+        let row = [InternalOp::put(b"row", vec![round])];
+        let (end, clipped_end) = if round == 2 { ("", "y") } else { ("l", "l") };
+
+        let mut batch = put_batch("a", "outside");
+        batch.put(b"k", &[round; 40]).unwrap();
+        batch.delete(b"m").unwrap();
+        batch.delete_range(b"", end.as_bytes()).unwrap();
+        batch.put(b"x", &[round]).unwrap();
+        let user = BatchRef::parse(batch.as_bytes()).unwrap();
+        self.machine.apply(self.machine.applied().0.next(), Term(1), Some(user), &row);
+
+        let plain = KeyVersion::first(seq(5));
+        let lease = LeaseId::ZERO;
+        let put = txn::Change::Put { value: vec![round; 3], before: Some(plain), lease };
+        let changes = [(b"x".to_vec(), put), (b"n".to_vec(), txn::Change::Delete)];
+        self.machine.apply_txn(self.machine.applied().0.next(), Term(1), &changes, &row);
+
+        let range_delete = ChangeKind::DeleteRange { end: clipped_end.into() };
+        let second = KeyVersion::next(Some(plain), seq(7), lease);
+        vec![
+            Change::put("k".into(), KeyVersion::first(seq(2)), vec![round; 40].into()),
+            Change { seq: seq(3), key: "m".into(), kind: ChangeKind::Delete },
+            Change { seq: seq(4), key: "b".into(), kind: range_delete },
+            Change::put("x".into(), plain, vec![round].into()),
+            Change::put("x".into(), second, vec![round; 3].into()),
+            Change { seq: seq(7), key: "n".into(), kind: ChangeKind::Delete },
+        ]
+    }
+
+    /// Checks that the history has `expected` from `floor` on, and refuses older changes.
+    #[track_caller]
+    fn check_history(&self, floor: u64, expected: &[Change]) {
+        for (from, max_bytes) in [(1, usize::MAX), (1, 1), (9, 150), (12, usize::MAX)] {
+            let found = self.changes(from, max_bytes);
+            if from < floor {
+                assert!(matches!(found, Err(ReadFault::SnapshotTooOld { .. })), "{found:?}");
+                continue;
+            }
+            let later = expected.iter().filter(|change| change.seq.0 >= from);
+            assert_eq!(found.unwrap(), Vec::from_iter(later.cloned()), "{from}, {max_bytes}");
+        }
+    }
+}
+
+#[test]
+fn history_is_the_same_in_memory_in_tables_and_after_an_install() {
+    let mut place = Place::new(1);
+    place.check_history(1, &[]);
+    place.machine.keep_history(Some(SequenceNumber(1)));
+    let flushed = [place.write_round(1), place.write_round(2)].concat();
+    place.check_history(1, &flushed);
+    place.flush();
+    place.check_history(1, &flushed);
+    let all = [flushed.clone(), place.write_round(3)].concat();
+    place.check_history(1, &all);
+
+    let source = place.machine.file_snapshot(membership()).unwrap();
+    let mut other = Place::new(2);
+    let sink = other.receive(&*source, 1 << 20);
+    other.install(sink).unwrap();
+    other.machine.keep_history(Some(SequenceNumber(1)));
+    other.check_history(1, &flushed);
+
+    place.flush();
+    place.machine.keep_history(Some(SequenceNumber(9)));
+    place.check_history(9, &all);
 }

@@ -1,8 +1,8 @@
-//! Sessions: against a naive model after every random step, over both state machines, and through
-//! the whole node with crashes, restarts, and retries.
+//! Sessions: against a naive model after every random step, over the engine, and through the whole
+//! node with crashes, restarts, and retries.
 
 use super::*;
-use crate::machine_tests::{Kind, Place};
+use crate::machine_tests::Place;
 use crate::replica::machine::*;
 use crate::replica::rows::sessions::{
     SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
@@ -10,7 +10,6 @@ use crate::replica::rows::sessions::{
 use crate::replica::rows::sessions::{StoredOutcome, condense};
 use crate::replica::rows::{Judged, Outcome};
 use crate::test_requests::{error, get_request, put_batch, write_request};
-use crate::testing::map_machine::MapMachine;
 use crate::testing::{Driver, Host};
 use beachdb_base::LogIndex;
 use beachdb_base::Membership;
@@ -22,8 +21,7 @@ use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_SESSION_WINDOW;
 use beachdb_base::{InternalOp, Member, MemberRole, NodeId, ReplicaId, Term};
-use beachdb_engine::{Engine, EngineOptions};
-use beachdb_env::sim::{self, CrashKind, SimRandom};
+use beachdb_env::sim::{CrashKind, SimRandom};
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
@@ -56,7 +54,7 @@ fn outcome_at(index: u64) -> SessionOutcome {
 
 fn apply_unconditional(
     replicated: &mut Replicated,
-    machine: &mut impl Machine,
+    machine: &mut EngineMachine,
     at: (LogIndex, Term),
     batch: BatchRef<'_>,
 ) -> Outcome {
@@ -311,36 +309,32 @@ fn rows_have_the_bytes_of_the_page() {
 }
 
 /// A replica without a node around it.
-struct Replica<S> {
-    machine: S,
+struct Replica {
+    place: Place,
     replicated: Replicated,
     index: u64,
 }
 
-impl<S: Machine> Replica<S> {
-    fn new(machine: S, max_sessions: usize) -> Self {
-        Self { machine, replicated: Replicated::from_rows(max_sessions, &[]).unwrap(), index: 0 }
+impl Replica {
+    fn new(max_sessions: usize) -> Self {
+        let replicated = Replicated::from_rows(max_sessions, &[]).unwrap();
+        Self { place: Place::new(1), replicated, index: 0 }
     }
 
     fn apply(&mut self, payload: &[u8]) -> Outcome {
         self.index += 1;
         let batch = BatchRef::parse(payload).unwrap();
         let at = (LogIndex(self.index), Term(1));
-        apply_unconditional(&mut self.replicated, &mut self.machine, at, batch)
+        apply_unconditional(&mut self.replicated, &mut self.place.machine, at, batch)
     }
 
     /// The mirror is what the rows say, but for the memberships before the last.
     fn check_mirror(&self, max_sessions: usize) {
-        let rows = self.machine.internal_rows().unwrap();
+        let rows = self.place.machine.internal_rows().unwrap();
         let mut mirror = self.replicated.clone();
-        mirror.release_members(self.machine.applied().0);
+        mirror.release_members(self.place.machine.applied().0);
         assert_eq!(Replicated::from_rows(max_sessions, &rows), Ok(mirror));
     }
-}
-
-fn engine_machine() -> EngineMachine {
-    let (env, _sim) = sim::env(1);
-    EngineMachine::new(Engine::open(&env, EngineOptions::new("db/engine")).unwrap())
 }
 
 fn session_put(id: u64, sequence: u64, acked_below: u64, key: &str, value: &str) -> WriteBatch {
@@ -385,12 +379,12 @@ fn access_change(random: &mut SimRandom) -> WriteBatch {
 
 /// Guarantee: S7
 #[test]
-fn engine_and_map_come_to_the_same_outcomes_rows_and_sequence_numbers() {
+fn replicas_with_and_without_flushes_come_to_the_same_outcomes_rows_and_sequence_numbers() {
     for seed in beachdb_env::sim::sweep(0..6) {
         println!("seed {seed}");
         let mut random = SimRandom::new(seed);
-        let mut map = Replica::new(MapMachine::new(), 3);
-        let mut engine = Replica::new(engine_machine(), 3);
+        let mut in_memory = Replica::new(3);
+        let mut flushing = Replica::new(3);
         let mut ids = vec![1];
         for step in 0..300 {
             let id = ids[random.below(ids.len() as u64) as usize];
@@ -408,28 +402,30 @@ fn engine_and_map_come_to_the_same_outcomes_rows_and_sequence_numbers() {
                     Bytes::from(batch.into_bytes())
                 }
             };
-            let outcome = map.apply(&payload);
-            assert_eq!(outcome, engine.apply(&payload), "step {step}");
+            let outcome = in_memory.apply(&payload);
+            assert_eq!(outcome, flushing.apply(&payload), "step {step}");
             if let Outcome::Registered { client_id, .. } = outcome {
                 ids.push(client_id);
             }
-            map.check_mirror(3);
-            engine.check_mirror(3);
+            in_memory.check_mirror(3);
+            flushing.check_mirror(3);
+            if step % 10 == 0 {
+                flushing.place.flush();
+            }
         }
-        assert_eq!(map.machine.internal_rows(), engine.machine.internal_rows());
-        assert_eq!(map.machine.last_seq(), engine.machine.last_seq());
-        assert_eq!(map.machine.applied(), engine.machine.applied());
+        assert_eq!(in_memory.place.machine.internal_rows(), flushing.place.machine.internal_rows());
+        assert_eq!(in_memory.place.machine.last_seq(), flushing.place.machine.last_seq());
+        assert_eq!(in_memory.place.machine.applied(), flushing.place.machine.applied());
     }
 }
 
 #[test]
 fn the_membership_in_force_at_an_entry_is_remembered_until_it_is_released() {
-    let mut replica = Replica::new(engine_machine(), 3);
+    let mut replica = Replica::new(3);
     let bootstrap = (LogIndex(0), members(&[1]));
     replica.replicated.bootstrap(bootstrap.clone());
-    let at = |replica: &Replica<EngineMachine>, index| {
-        replica.replicated.members_at(LogIndex(index)).unwrap().clone()
-    };
+    let at =
+        |replica: &Replica, index| replica.replicated.members_at(LogIndex(index)).unwrap().clone();
     assert_eq!(at(&replica, 0), bootstrap);
     replica.apply(put_batch("a", "1").as_bytes());
     replica.apply(&members(&[1, 2]).to_entry());
@@ -442,20 +438,22 @@ fn the_membership_in_force_at_an_entry_is_remembered_until_it_is_released() {
     assert_eq!(at(&replica, 3), (LogIndex(2), members(&[1, 2])));
     assert_eq!(at(&replica, 4).0, LogIndex(4));
 
-    let rows = replica.machine.internal_rows().unwrap();
+    let rows = replica.place.machine.internal_rows().unwrap();
     let mut reopened = Replicated::from_rows(3, &rows).unwrap();
     reopened.bootstrap(bootstrap);
     let found = reopened.members_at(LogIndex(4)).unwrap();
     assert_eq!(*found, (LogIndex(4), members(&[1, 2, 3])), "the row counts, not the bootstrap");
 }
 
-fn recognizes_after_a_snapshot<M: Kind>() {
-    let apply = |place: &mut Place<M>, replicated: &mut Replicated, payload: &[u8]| {
+/// Guarantee: S7
+#[test]
+fn pitfall_26_a_replica_that_got_everything_as_a_snapshot_recognizes_a_retry() {
+    let apply = |place: &mut Place, replicated: &mut Replicated, payload: &[u8]| {
         let batch = BatchRef::parse(payload).unwrap();
         let at = (place.machine.applied().0.next(), Term(3));
         apply_unconditional(replicated, &mut place.machine, at, batch)
     };
-    let mut from = Place::<M>::new(1);
+    let mut from = Place::new(1);
     let mut mine = Replicated::from_rows(4, &[]).unwrap();
     let membership = members(&[1, 2]);
     let first = session_put(1, 1, 1, "k", "one");
@@ -467,7 +465,7 @@ fn recognizes_after_a_snapshot<M: Kind>() {
     let in_force = mine.members_at(LogIndex(3)).unwrap().clone();
     let source = from.machine.file_snapshot(in_force.clone()).unwrap();
 
-    let mut to = Place::<M>::new(2);
+    let mut to = Place::new(2);
     let mut theirs = Replicated::from_rows(4, &[]).unwrap();
     let sink = to.receive(&*source, 64);
     let rows = to.install(sink).unwrap();
@@ -483,13 +481,6 @@ fn recognizes_after_a_snapshot<M: Kind>() {
     let again = apply(&mut to, &mut theirs, first.as_bytes());
     assert_eq!(again, Outcome::Duplicate(written));
     assert_eq!(theirs.session_stats(), mine.session_stats());
-}
-
-/// Guarantee: S7
-#[test]
-fn pitfall_26_a_replica_that_got_everything_as_a_snapshot_recognizes_a_retry() {
-    recognizes_after_a_snapshot::<EngineMachine>();
-    recognizes_after_a_snapshot::<MapMachine>();
 }
 
 /// A real node on a simulated disk, and what a client of sessions says to it.

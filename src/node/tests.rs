@@ -1,12 +1,10 @@
-//! The node over a state machine in memory: what does not need an engine.
+//! The requests of one node, turn by turn and job by job.
 
-use crate::replica::machine::Writer;
+use crate::replica::disk::region_dirs::append_entries;
 use crate::replica::step::Step;
 use crate::test_requests::{
     delete_batch, error, get_request, put_batch, txn_request, value_of, write_request,
 };
-use crate::testing::map_machine::MapMachine;
-use beachdb_base::ClusterUid;
 use beachdb_base::LogIndex;
 use beachdb_base::Membership;
 use beachdb_base::Nanos;
@@ -16,43 +14,37 @@ use beachdb_proto::ErrorCode;
 use beachdb_proto::HelloRequest;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
-use beachdb_raft::HardState;
-use beachdb_raft::LogStore;
-use beachdb_raft::Role;
+use beachdb_raft::{LogStore, Role};
 mod conditions;
 mod throttle;
 mod txns;
 mod watches;
 
 use super::*;
-use crate::replica::Parts;
 use crate::testing::Driver;
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::{NodeId, Term};
 use beachdb_env::Lane;
 use beachdb_env::sim::{self, SimHandles};
 use beachdb_proto::{
     Effect as Outcome, ErrorReply, KeyList, Opcode, ScanRange, ScanReply, ScanRequest,
 };
-use beachdb_raft::{Entry, IoId, Persist};
 use beachdb_raft_log::RaftLog;
-use std::any::Any;
 
-impl Driver {
-    fn map(&self) -> &MapMachine {
-        (self.node.machine() as &dyn Any).downcast_ref().unwrap()
-    }
-
-    fn map_mut(&mut self) -> &mut MapMachine {
-        (self.node.machine_mut() as &mut dyn Any).downcast_mut().unwrap()
-    }
+/// Where a test's reads find the data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Data {
+    InMemory,
+    /// There is no block cache, and a flush follows each awaited reply.
+    OnDisk,
 }
 
-/// A node in memory and a client that numbers its requests.
+/// A node and a client that numbers its requests.
 struct World {
     sim: SimHandles,
     driver: Driver,
     next_id: u64,
+    data: Data,
 }
 
 const CONN: u64 = 1;
@@ -62,71 +54,93 @@ fn at(request_id: u64) -> Origin {
 }
 
 impl World {
-    fn with(seed: u64, machine: MapMachine, change: impl FnOnce(&mut NodeConfig)) -> Self {
-        Self::over(seed, machine, &[], change)
+    fn with(seed: u64, data: Data, change: impl FnOnce(&mut NodeConfig)) -> Self {
+        Self::over(seed, data, &[], change)
     }
 
     /// Over a log that holds these batches already, in term 1.
     fn over(
         seed: u64,
-        machine: MapMachine,
+        data: Data,
         batches: &[WriteBatch],
         change: impl FnOnce(&mut NodeConfig),
     ) -> Self {
         let (env, sim) = sim::env(seed);
         let mut config = NodeConfig::new("data", "beach", NodeId(1), 7);
+        config.reserve_bytes = 0;
+        config.segment_bytes = 1 << 20;
+        if data == Data::OnDisk {
+            config.cache_bytes = 0;
+        }
         change(&mut config);
-        env.disk.create_dir_all(&config.dir).unwrap();
-        let (mut log, _) = RaftLog::open(&env, &config.dir.join("raft"), 1 << 20).unwrap();
-        let entries = (1..).zip(batches).map(|(index, batch)| Entry {
-            index: LogIndex(index),
-            term: Term(1),
-            payload: batch.as_bytes().to_vec().into(),
-        });
-        let hard_state = HardState { term: Term(1), vote: None };
-        log.submit(Persist {
-            io: IoId(0),
-            hard_state: Some(hard_state),
-            truncate_from: None,
-            entries: entries.collect(),
-        });
-        let identity = Identity {
-            cluster_id: "beach".into(),
-            node_id: NodeId(1),
-            incarnation: 7,
-            joining: false,
-        };
-        let memberships = vec![(LogIndex::ZERO, Membership::of_voters([identity.replica()]))];
-        let replicated = Replicated::from_rows(config.max_sessions, &[]).unwrap();
-        let recovery = Vec::new();
-        let parts = Parts {
-            identity,
-            log,
-            hard_state,
-            memberships,
-            users_changed: LogIndex::ZERO,
-            cluster: ClusterUid::NONE,
-            machine: Box::new(machine),
-            replicated,
-            lock: None,
-            recovery,
-        };
-        let driver = Driver::new(Node::from_parts(config, env, parts), &sim);
-        Self { sim, driver, next_id: 1 }
+
+        if !batches.is_empty() {
+            let me = Node::open(config.clone(), env.clone()).unwrap().replica();
+            sim.jobs.abandon();
+            let (mut log, _) = RaftLog::open(&env, "data/raft".as_ref(), 1 << 20).unwrap();
+            log.bootstrap(Membership::of_voters([me]));
+            let payloads = batches.iter().map(|batch| batch.as_bytes().to_vec().into()).collect();
+            append_entries(&mut log, config.new_cluster, (LogIndex(1), Term(1)), payloads);
+            log.close_blocking().unwrap();
+        }
+        let driver = Driver::new(Node::open(config, env).unwrap(), &sim);
+        let mut world = Self { sim, driver, next_id: 1, data };
+
+        if data == Data::OnDisk {
+            world.driver.settle();
+            world.driver.flush();
+        }
+        world
+    }
+
+    /// Puts tombstones of these keys into a table. Without them, the bloom filters would show that
+    /// the keys are missing, and no read would need the disk.
+    fn with_tombstones(mut self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        let mut batch = WriteBatch::new();
+        keys.into_iter().for_each(|key| batch.delete(key.as_ref()).unwrap());
+        let write = self.send(write_request(&batch), 10_000);
+        assert!(is_written(Some(self.answer(write))));
+        self.restarted()
+    }
+
+    /// Settles, and flushes if the data belongs on the disk.
+    fn settle(&mut self) {
+        self.driver.settle();
+        if self.data == Data::OnDisk {
+            self.driver.flush();
+        }
+    }
+
+    /// Starts the node again, so that only its tables have the flushed changes.
+    fn restarted(self) -> Self {
+        let Self { sim, driver, next_id, data } = self;
+        let config = driver.node.config().clone();
+        drop(driver);
+        sim.jobs.abandon();
+        let mut driver = Driver::new(Node::open(config, sim.env()).unwrap(), &sim);
+        driver.settle();
+        Self { sim, driver, next_id, data }
+    }
+
+    /// The read snapshots that the engine holds.
+    fn snapshots(&self) -> u64 {
+        self.driver.node.engine().stats().snapshots
+    }
+
+    fn reads(&self) -> ReadStats {
+        self.driver.node.stats(Nanos::ZERO).reads
     }
 
     fn ready() -> Self {
-        let mut world = Self::with(1, MapMachine::new(), |_| {});
+        let mut world = Self::with(1, Data::InMemory, |_| {});
         world.driver.settle();
         assert!(world.driver.node.is_ready());
         world
     }
 
-    /// A ready node whose reads need jobs.
+    /// A ready node whose reads need jobs, even those of the missing keys that the tests use.
     fn reading_disk(seed: u64) -> Self {
-        let mut world = Self::with(seed, MapMachine::with_reads_on_disk(), |_| {});
-        world.driver.settle();
-        world
+        Self::with(seed, Data::OnDisk, |_| {}).with_tombstones(["a", "b", "k", "new"])
     }
 
     /// Puts a value, and checks that it is written.
@@ -137,7 +151,7 @@ impl World {
 
     /// A ready node whose log an earlier version has begun. It has no history yet.
     fn upgraded() -> Self {
-        let mut world = Self::over(1, MapMachine::new(), &[WriteBatch::no_op()], |_| {});
+        let mut world = Self::over(1, Data::InMemory, &[WriteBatch::no_op()], |_| {});
         world.driver.settle();
         world
     }
@@ -168,7 +182,7 @@ impl World {
 
     /// Settles and returns the reply, which must be there.
     fn answer(&mut self, origin: Origin) -> Response {
-        self.driver.settle();
+        self.settle();
         self.reply(origin).expect("an answer")
     }
 
@@ -220,7 +234,7 @@ fn a_put_is_answered_after_its_sync_with_its_sequence_numbers() {
 #[test]
 fn pitfall_35_no_reads_after_a_restart_until_replay_reached_a_confirmed_commit() {
     let batches = [put_batch("k", "old"), put_batch("k", "new")];
-    let mut world = World::over(1, MapMachine::new(), &batches, |_| {});
+    let mut world = World::over(1, Data::InMemory, &batches, |_| {});
     world.driver.turn();
     let refused = world.get("k");
     world.driver.turn();
@@ -249,7 +263,7 @@ fn a_long_replay_is_sliced_and_reads_wait_for_its_end() {
     let big = "x".repeat(3 << 20);
     let batches: Vec<WriteBatch> =
         (0..6).map(|_| put_batch("big", &big)).chain([put_batch("k", "new")]).collect();
-    let mut world = World::over(1, MapMachine::new(), &batches, |_| {});
+    let mut world = World::over(1, Data::InMemory, &batches, |_| {});
     let turn = |world: &mut World| {
         assert!(world.sim.jobs.run_one() || world.driver.node.next_wakeup().is_some());
         world.driver.turn();
@@ -314,7 +328,7 @@ fn a_deadline_that_passes_after_propose_is_unknown_and_the_write_is_applied_all_
 
 #[test]
 fn a_full_queue_answers_busy_with_a_hint_and_takes_requests_again() {
-    let mut world = World::with(1, MapMachine::new(), |config| config.max_queued_requests = 3);
+    let mut world = World::with(1, Data::InMemory, |config| config.max_queued_requests = 3);
     world.driver.settle();
     world.sim.jobs.hold(Lane::Log, true);
     let puts: Vec<Origin> = (0..3).map(|n| world.put("k", &n.to_string())).collect();
@@ -333,11 +347,18 @@ fn a_full_queue_answers_busy_with_a_hint_and_takes_requests_again() {
 #[test]
 fn writes_are_busy_while_flushes_lag_and_reads_go_on() {
     let mut world = World::ready();
-    world.driver.map_mut().set_room(false);
+    world.sim.jobs.hold(Lane::Flush, true);
+    world.driver.set_memtable_bytes(1);
+    for _ in 0..beachdb_base::limits::MAX_FROZEN_MEMTABLES {
+        let filler = world.put("filler", "");
+        world.driver.pass(10);
+        assert!(is_written(world.reply(filler)));
+    }
     let put = world.put("a", "1");
     assert_eq!(error(world.reply(put)).code, ErrorCode::Busy);
     assert_eq!(world.value("a"), None);
-    world.driver.map_mut().set_room(true);
+    world.sim.jobs.hold(Lane::Flush, false);
+    world.driver.pass(10);
     world.store("a", "1");
 }
 
@@ -362,7 +383,7 @@ fn a_slow_log_does_not_delay_reads_and_they_see_what_was_acknowledged() {
 fn where_memory_is_short_writes_that_wait_for_the_log_leave_room_for_reads() {
     use beachdb_base::limits::{MIN_REQUEST_MEMORY_BYTES, RequestMemory};
     let least = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES);
-    let mut world = World::with(1, MapMachine::new(), |config| config.request_memory = least);
+    let mut world = World::with(1, Data::InMemory, |config| config.request_memory = least);
     world.driver.settle();
     world.sim.jobs.hold(Lane::Log, true);
     for bytes in [1 << 20, 1 << 10, 0] {
@@ -404,7 +425,7 @@ fn the_time_that_a_stale_read_takes_is_in_its_age() {
 
 #[test]
 fn a_drain_before_the_election_is_over_closes_the_log_and_writes_nothing_more() {
-    let mut world = World::with(1, MapMachine::new(), |_| {});
+    let mut world = World::with(1, Data::InMemory, |_| {});
     world.driver.turn();
     world.driver.event(Event::Drain);
     world.driver.settle();
@@ -465,13 +486,13 @@ fn reads_that_need_the_disk_are_parked_and_answered_by_their_job() {
 /// Guarantee: R5
 #[test]
 fn a_paged_scan_sees_one_snapshot_while_writes_go_on() {
-    for machine in [MapMachine::new(), MapMachine::with_reads_on_disk()] {
-        let mut world = World::with(1, machine, |_| {});
+    for data in [Data::InMemory, Data::OnDisk] {
+        let mut world = World::with(1, data, |_| {});
         world.driver.settle();
         for n in 0..10 {
             world.put(&format!("k{n}"), "before");
         }
-        world.driver.settle();
+        world.settle();
         let first = ScanRequest { limit: 3, ..ScanRequest::new(ALL) };
         let mut page = world.scan(first);
         let mut keys = page.entries.clone();
@@ -479,7 +500,7 @@ fn a_paged_scan_sees_one_snapshot_while_writes_go_on() {
         while let Some(resume) = page.resume.take() {
             world.put(&format!("k{pages}"), "after");
             world.put(&format!("k{pages}-new"), "after");
-            world.driver.settle();
+            world.settle();
             let snapshot = page.snapshot;
             let next = world.scan(ScanRequest { resume: &resume, snapshot, ..first });
             assert_eq!(next.snapshot, page.snapshot);
@@ -491,7 +512,7 @@ fn a_paged_scan_sees_one_snapshot_while_writes_go_on() {
         assert_eq!((keys.len(), pages), (10, 4));
         assert!(keys.iter().all(|e| e.value == "before"));
         let held = world.driver.node.stats(Nanos(0)).reads.wire_snapshots;
-        assert_eq!((held, world.driver.map().holds()), (1, 1));
+        assert_eq!((held, world.snapshots()), (1, 1));
     }
 }
 
@@ -524,7 +545,8 @@ fn a_wire_snapshot_is_released_after_its_ttl_and_its_next_page_is_too_old() {
     world.driver.pass(beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS - 1);
     assert_eq!(world.scan(next).entries[0].value, "1", "and this use renews it");
     world.driver.pass(beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS);
-    assert_eq!(world.driver.map().holds(), 0);
+    assert_eq!(world.snapshots(), 0);
+    world.driver.flush();
     let origin = world.send(Request::Scan(next), 10_000);
     let reply = error(Some(world.answer(origin)));
     assert_eq!((reply.code, reply.effect), (ErrorCode::SnapshotTooOld, Outcome::None));
@@ -542,7 +564,8 @@ fn a_wire_snapshot_that_is_always_in_use_is_released_after_its_life_and_its_next
     }
     assert_eq!(world.scan(next).entries[0].value, "1", "it has some milliseconds left");
     world.driver.pass(ttl - 1);
-    assert_eq!(world.driver.map().holds(), 0);
+    assert_eq!(world.snapshots(), 0);
+    world.driver.flush();
     let origin = world.send(Request::Scan(next), 10_000);
     let reply = error(Some(world.answer(origin)));
     assert_eq!((reply.code, reply.effect), (ErrorCode::SnapshotTooOld, Outcome::None));
@@ -554,11 +577,11 @@ fn a_scan_without_a_next_page_holds_nothing() {
     let put = world.put("a", "1");
     world.answer(put);
     assert_eq!(world.scan(ScanRequest::new(ALL)).resume, None);
-    assert_eq!(world.driver.map().holds(), 0);
+    assert_eq!(world.snapshots(), 0);
     let expired = world.send(Request::Scan(ScanRequest::new(ALL)), 1);
     world.sim.clock.advance(Nanos::from_millis(2).0);
     assert!(matches!(world.answer(expired), Response::Error(_)));
-    assert_eq!(world.driver.map().holds(), 0);
+    assert_eq!(world.snapshots(), 0);
 }
 
 /// A scan skips reserved keys for every range, limit, and page.
@@ -583,8 +606,8 @@ fn a_scan_never_shows_reserved_keys_whatever_its_range_and_pages() {
     let is_reserved = |key: &[u8]| key.starts_with(beachdb_base::batch::RESERVED_KEY_PREFIX);
     let bounds: Vec<&[u8]> =
         [&b""[..], b"\x00beach\x00\x00", b"z"].into_iter().chain(rows).collect();
-    for machine in [MapMachine::new(), MapMachine::with_reads_on_disk()] {
-        let mut world = World::over(1, machine, std::slice::from_ref(&batch), |_| {});
+    for data in [Data::InMemory, Data::OnDisk] {
+        let mut world = World::over(1, data, std::slice::from_ref(&batch), |_| {});
         world.driver.settle();
         let mut ranges: Vec<ScanRange<'_>> = Vec::new();
         for &start in &bounds {
@@ -644,7 +667,7 @@ fn a_long_scan_takes_turns_with_other_work() {
     for n in 0..40_000 {
         batch.delete(format!("k{n:06}").as_bytes()).unwrap();
     }
-    let mut world = World::over(1, MapMachine::new(), &[batch], |_| {});
+    let mut world = World::over(1, Data::InMemory, &[batch], |_| {});
     world.driver.settle();
     let long = world.send(Request::Scan(ScanRequest { limit: 1, ..ScanRequest::new(ALL) }), 10_000);
     let mut turns = 0;
@@ -705,33 +728,23 @@ fn few_scans_run_at_once_and_the_others_wait_for_them() {
     for n in 0..6_000 {
         batch.put(format!("k{n:06}").as_bytes(), b"").unwrap();
     }
-    let mut world = World::over(1, MapMachine::with_reads_on_disk(), &[batch], |_| {});
+    let mut world = World::over(1, Data::OnDisk, &[batch], |_| {});
     world.driver.settle();
     let scan = |world: &mut World| world.send(Request::Scan(ScanRequest::new(ALL)), 10_000);
     let mut scans: Vec<Origin> = (0..500).map(|_| scan(&mut world)).collect();
     for _ in 0..200 {
         world.driver.turn();
     }
-    assert_eq!(
-        world.driver.node.router.requests.reads.parked(),
-        MAX_RUNNING_SCANS,
-        "each may hold megabytes"
-    );
-    assert_eq!(world.driver.node.router.requests.reads.scans(), 500 - MAX_RUNNING_SCANS);
+    assert_eq!(world.reads().on_disk as usize, MAX_RUNNING_SCANS, "each may hold megabytes");
+    assert_eq!(world.reads().scans as usize, 500 - MAX_RUNNING_SCANS);
     assert_ne!(world.driver.node.next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     let get = world.get("k000001");
     world.driver.turn();
-    assert!(
-        world.driver.run_lane(Lane::Read) && world.driver.node.router.requests.reads.parked() > 0,
-        "{get:?}"
-    );
+    assert!(world.driver.run_lane(Lane::Read) && world.reads().on_disk as usize > 0, "{get:?}");
     world.driver.event(Event::ConnectionClosed { conn: CONN });
     scans.clear();
     world.driver.settle();
-    let waiting = (
-        world.driver.node.router.requests.reads.parked(),
-        world.driver.node.router.requests.reads.scans(),
-    );
+    let waiting = (world.reads().on_disk as usize, world.reads().scans as usize);
     assert_eq!(waiting, (0, 0), "those of a closed connection leave");
     scans.extend((0..500).map(|_| scan(&mut world)));
     world.driver.settle();
@@ -746,8 +759,7 @@ fn few_scans_run_at_once_and_the_others_wait_for_them() {
 #[test]
 fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
     use beachdb_proto::KeyList;
-    let machine = MapMachine::with_reads_on_disk();
-    let mut world = World::over(1, machine, &[put_batch("k", "1")], |_| {});
+    let mut world = World::over(1, Data::OnDisk, &[put_batch("k", "1")], |_| {});
     world.driver.settle();
     let keys = KeyList::of([&b"k"[..]; 1_024]).unwrap();
     let read = Request::MultiGet(keys.as_request(SequenceNumber::ZERO));
@@ -755,11 +767,7 @@ fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
     for _ in 0..140 {
         world.driver.turn();
     }
-    assert_eq!(
-        world.driver.node.router.requests.reads.parked(),
-        128,
-        "64 MiB, with 512 bytes a key"
-    );
+    assert_eq!(world.reads().on_disk as usize, 128, "64 MiB, with 512 bytes a key");
     assert_ne!(world.driver.node.next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     world.driver.settle();
     for origin in reads {
@@ -773,11 +781,11 @@ fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
 fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
     use beachdb_base::limits::MAX_UNTAKEN_READ_BYTES;
     let batch = put_batch("k", "v".repeat(2 << 20));
-    let mut world = World::over(1, MapMachine::with_reads_on_disk(), &[batch], |_| {});
+    let mut world = World::over(1, Data::OnDisk, &[batch], |_| {});
     world.driver.settle();
     let gets: Vec<Origin> = (0..12).map(|_| world.get("k")).collect();
     world.driver.turn();
-    assert_eq!(world.driver.node.router.requests.reads.parked(), gets.len());
+    assert_eq!(world.reads().on_disk as usize, gets.len());
     while world.driver.run_lane(Lane::Read) {}
     world.driver.turn();
     let is_answered = |world: &mut World, origin: &&Origin| {
@@ -799,7 +807,7 @@ fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
     let gets: Vec<Origin> = (0..MAX_SUBMITTED_READS + 10).map(|_| world.get("k")).collect();
     world.driver.turn();
     assert_eq!(world.sim.jobs.queued(Lane::Read), MAX_SUBMITTED_READS);
-    assert_eq!(world.driver.node.router.requests.reads.parked(), gets.len());
+    assert_eq!(world.reads().on_disk as usize, gets.len());
     world.driver.settle();
     for origin in gets {
         assert!(matches!(world.reply(origin), Some(Response::NotFound { .. })));
@@ -810,7 +818,7 @@ fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
 #[test]
 fn read_that_expires_in_the_lane_is_skipped() {
     let batch = put_batch("k", "v".repeat(2 << 20));
-    let mut world = World::over(1, MapMachine::with_reads_on_disk(), &[batch], |_| {});
+    let mut world = World::over(1, Data::OnDisk, &[batch], |_| {});
     world.driver.settle();
     for _ in 0..12 {
         world.send(get_request("k"), 5);
@@ -823,7 +831,7 @@ fn read_that_expires_in_the_lane_is_skipped() {
     while world.driver.run_lane(Lane::Read) {}
     world.driver.turn();
     assert!(matches!(world.reply(last), Some(Response::Value { .. })));
-    assert_eq!(world.driver.node.router.requests.reads.parked(), 0);
+    assert_eq!(world.reads().on_disk as usize, 0);
 }
 
 /// A read whose deadline has passed is not submitted to the disk.
@@ -840,7 +848,7 @@ fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {
     world.driver.turn();
     assert!(world.driver.run_lane(Lane::Read), "one of them makes room for the next");
     world.driver.turn();
-    assert_eq!(world.driver.node.router.requests.reads.parked(), MAX_SUBMITTED_READS - 1);
+    assert_eq!(world.reads().on_disk as usize, MAX_SUBMITTED_READS - 1);
     world.driver.settle();
     assert_eq!(world.driver.node.status(Nanos(0)).queue.requests, 0);
 }
@@ -919,7 +927,7 @@ fn status_and_stats_are_json_with_a_schema() {
 #[test]
 fn the_same_seed_gives_the_same_trace_of_effects() {
     let run = || {
-        let mut world = World::with(42, MapMachine::with_reads_on_disk(), |_| {});
+        let mut world = World::with(42, Data::OnDisk, |_| {});
         for n in 0..200u64 {
             world.put(&format!("k{}", n % 7), &n.to_string());
             world.get(&format!("k{}", n % 5));
@@ -940,11 +948,7 @@ fn the_same_seed_gives_the_same_trace_of_effects() {
 
 /// A node alone that is to send a snapshot, where `members` are in force at what it has flushed.
 fn asked_for_a_snapshot(members: Membership) -> World {
-    let batch = put_batch("k", "v");
-    let mut machine = MapMachine::new();
-    let parsed = BatchRef::parse(batch.as_bytes()).unwrap();
-    machine.apply(LogIndex(1), Term(1), Some(parsed), &[]);
-    let mut world = World::over(1, machine.flushed(), &[batch], |_| {});
+    let mut world = World::over(1, Data::OnDisk, &[put_batch("k", "v")], |_| {});
     let node = &mut world.driver.node;
     let (core, sender, _) = node.router.cx.replica.parts_mut();
     core.replicated = Replicated::default();

@@ -186,6 +186,33 @@ impl Driver {
     }
 }
 
+#[cfg(test)]
+impl Driver {
+    /// Changes the size at which a memtable is full.
+    pub(crate) fn set_memtable_bytes(&mut self, memtable_bytes: usize) {
+        let config = self.node.config();
+        let tuning = crate::Tuning {
+            snapshot_rate: config.snapshot_rate,
+            idle_timeout_ms: config.idle_timeout_ms,
+            cache_bytes: config.cache_bytes,
+            history_ns: config.history_ns,
+            memtable_bytes,
+            request_memory: config.request_memory,
+            reserve_bytes: config.reserve_bytes,
+            change_buffer_bytes: config.change_buffer_bytes,
+        };
+        self.node.tune(self.clock.now(), tuning);
+    }
+
+    /// Flushes the memtable, unless it is empty, and settles.
+    pub(crate) fn flush(&mut self) {
+        let usual = self.node.config().memtable_bytes;
+        self.set_memtable_bytes(1);
+        self.settle();
+        self.set_memtable_bytes(usual);
+    }
+}
+
 /// An effect as one line of text, without the bytes that clients wrote, which may be megabytes.
 fn brief(effect: &Action) -> String {
     match effect {

@@ -43,8 +43,8 @@ impl World {
 /// Guarantee: W4
 #[test]
 fn a_write_is_applied_when_its_conditions_hold_at_its_place_in_the_log() {
-    for machine in [MapMachine::new(), MapMachine::with_reads_on_disk()] {
-        let mut world = World::with(1, machine, |_| {});
+    for data in [Data::InMemory, Data::OnDisk] {
+        let mut world = World::with(1, data, |_| {});
         world.driver.settle();
         let create = conditional(&[("k", Expect::Absent)], &[("k", "1")]);
         let origin = world.send(write_request(&create), 10_000);
@@ -161,7 +161,7 @@ fn read_ahead_does_not_hide_entries_in_between() {
 /// gets there.
 #[test]
 fn read_ahead_is_bounded() {
-    let mut world = World::reading_disk(9);
+    let mut world = World::reading_disk(9).with_tombstones((0..3_000).map(|n| format!("k{n}")));
     let origins: Vec<Origin> = (0..3_000)
         .map(|n| {
             let key = format!("k{n}");
@@ -227,8 +227,8 @@ fn a_replay_judges_as_the_first_time() {
         conditional(&[("k", seq(1))], &[("k", "never")]),
         conditional(&[("k", seq(2)), ("l", Expect::Absent)], &[("l", "3")]),
     ];
-    for machine in [MapMachine::new(), MapMachine::with_reads_on_disk()] {
-        let mut world = World::over(5, machine, &batches, |config| config.observe = true);
+    for data in [Data::InMemory, Data::OnDisk] {
+        let mut world = World::over(5, data, &batches, |config| config.observe = true);
         world.driver.settle();
         assert_eq!(world.value("k").as_deref(), Some("2"));
         assert_eq!(world.value("l").as_deref(), Some("3"));

@@ -4,7 +4,6 @@
 use super::*;
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::recorder::TraceEvent;
-use beachdb_engine::{CompactionOptions, Pressure};
 use beachdb_env::Clock;
 use beachdb_proto::AdminRequest;
 use std::collections::VecDeque;
@@ -12,24 +11,42 @@ use std::collections::VecDeque;
 const MS: u64 = 1_000_000;
 const KEY: &str = "key";
 
-/// 0 … 1, as so many memtables make it.
-fn pressure(value: f64) -> Pressure {
-    let pressure = Pressure::of(2.0 + 3.0 * value, None, &CompactionOptions::default());
-    assert!((pressure.value() - value).abs() < 1e-9);
-    pressure
-}
-
 impl World {
     fn under(value: f64) -> Self {
-        let mut world = Self::ready();
+        let mut world = Self::with(1, Data::InMemory, |config| {
+            // Each sstable of level 0 adds 0.01 to the pressure, and only the test adds sstables.
+            config.compaction.l0_tables = 20;
+            config.memtable_bytes = 1 << 30;
+            config.log_bytes_before_flush = 1 << 30;
+        });
+        world.driver.settle();
+        world.press(value);
         // Idle for a while, so that there is a burst to be had.
         world.driver.pass(1_000);
-        world.press(value);
         world
     }
 
+    /// Stops the compactions, and flushes until the pressure has risen to `value`.
     fn press(&mut self, value: f64) {
-        self.driver.map_mut().set_pressure(pressure(value));
+        self.sim.jobs.hold(Lane::Compact, true);
+        while self.pressure() < value - 0.001 {
+            let put = self.put(KEY, "filler");
+            assert!(is_written(Some(self.wait(put).1)));
+            self.driver.flush();
+        }
+        assert!((self.pressure() - value).abs() < 0.001, "{}", self.pressure());
+    }
+
+    /// Lets the flushes and compactions catch up.
+    fn relieve(&mut self) {
+        self.sim.jobs.hold(Lane::Flush, false);
+        self.sim.jobs.hold(Lane::Compact, false);
+        self.driver.settle();
+        assert_eq!(self.pressure(), 0.0);
+    }
+
+    fn pressure(&self) -> f64 {
+        self.driver.node.engine().pressure().value()
     }
 
     fn now(&self) -> Nanos {
@@ -56,9 +73,9 @@ impl World {
 fn writes_pass_at_the_rate_that_the_pressure_says_and_less_of_it_lets_more_pass() {
     let value = "v".repeat(64 << 10);
     let mut last = u64::MAX;
-    for tenths in [3, 5, 7, 9, 10] {
-        let mut world = World::under(f64::from(tenths) / 10.0);
-        let expected = world.driver.node.machine().pressure().bytes_per_s().unwrap();
+    for percent in [30, 50, 70, 90, 99] {
+        let mut world = World::under(f64::from(percent) / 100.0);
+        let expected = world.driver.node.engine().pressure().bytes_per_s().unwrap();
         let mut open = VecDeque::new();
         let mut written = 0;
         let mut longest_ms = 0;
@@ -72,19 +89,19 @@ fn writes_pass_at_the_rate_that_the_pressure_says_and_less_of_it_lets_more_pass(
             while let Some((origin, sent)) = open.front().copied()
                 && let Some(response) = world.reply(origin)
             {
-                assert!(is_written(Some(response)), "at {tenths} tenths nobody is refused");
+                assert!(is_written(Some(response)), "at {percent} % nobody is refused");
                 open.pop_front();
                 written += value.len() as u64;
                 longest_ms = longest_ms.max(world.now().since(sent) / MS);
             }
         }
-        assert!(written < last, "{tenths} tenths: {written} bytes, before {last}");
+        assert!(written < last, "{percent} %: {written} bytes, before {last}");
         // The burst of 50 ms may come on top.
         let range = expected * 9 / 10..expected * 11 / 10 + (1 << 20);
-        assert!(range.contains(&written), "{tenths} tenths: {written} of {expected} bytes");
+        assert!(range.contains(&written), "{percent} %: {written} of {expected} bytes");
         // Sixteen of them take so long; nobody waits for more.
         let fair_ms = 16 * (64 << 10) * 1_000 / expected;
-        assert!(longest_ms <= fair_ms + 10, "{tenths} tenths: {longest_ms} ms, not {fair_ms}");
+        assert!(longest_ms <= fair_ms + 10, "{percent} %: {longest_ms} ms, not {fair_ms}");
         last = written;
     }
 }
@@ -106,7 +123,7 @@ fn without_pressure_all_writes_of_a_turn_are_one_group_and_reads_never_wait() {
     assert!((1..3).contains(&written), "{written} of 6 went at once");
     assert!(world.driver.node.next_wakeup() > Some(world.now()), "it does not spin meanwhile");
     // What held them is gone: they go with the next event, in order.
-    world.press(0.0);
+    world.relieve();
     let last = world.put(KEY, "last");
     world.driver.settle();
     assert!(is_written(world.reply(last)));
@@ -118,7 +135,7 @@ fn without_pressure_all_writes_of_a_turn_are_one_group_and_reads_never_wait() {
 #[test]
 fn who_would_wait_too_long_is_told_when_to_come_back_and_then_waits_no_more() {
     let value = "v".repeat(1 << 20);
-    let mut world = World::under(0.999);
+    let mut world = World::under(0.99);
     let mut admitted = 0;
     let refused = loop {
         let put = world.put(KEY, &value);
@@ -134,7 +151,7 @@ fn who_would_wait_too_long_is_told_when_to_come_back_and_then_waits_no_more() {
     assert!((1_000..1_500).contains(&after_ms), "{after_ms} ms for {} MiB", admitted + 1);
     assert_eq!(
         world.driver.node.status(world.now()).queue.retry_after_ms,
-        refused.retry_after_ms - 125
+        refused.retry_after_ms - 123
     );
     // Whoever has less time than the others take is not even let in.
     let hurried = world.put_within(KEY, "v", 500);
@@ -149,7 +166,7 @@ fn who_would_wait_too_long_is_told_when_to_come_back_and_then_waits_no_more() {
 #[test]
 fn a_change_of_users_waits_for_its_turn_where_a_write_is_refused() {
     let value = "v".repeat(1 << 20);
-    let mut world = World::under(0.999);
+    let mut world = World::under(0.99);
     let refused = loop {
         let put = world.put(KEY, &value);
         let reply = world.reply(put);
@@ -165,7 +182,7 @@ fn a_change_of_users_waits_for_its_turn_where_a_write_is_refused() {
     let patient = world.send(request, 10_000);
     let (waited_ms, response) = world.wait(patient);
     assert!(is_written(Some(response)), "after {waited_ms} ms");
-    world.driver.map_mut().set_room(false);
+    world.press(1.0);
     let put = world.put(KEY, "v");
     assert_eq!(error(world.reply(put)).code, ErrorCode::Busy, "writes are stopped");
     let during_stall = world.send(request, 10_000);
@@ -178,8 +195,9 @@ fn a_held_write_is_answered_at_its_deadline_and_was_not_applied() {
     let value = "v".repeat(1 << 20);
     let mut world = World::under(0.2);
     let puts: Vec<_> = (0..60).map(|_| world.put_within(KEY, &value, 400)).collect();
-    // They would have had the time, but it gets worse.
-    world.press(0.999);
+    // They would have had the time, but the first ones fill all memtables.
+    world.sim.jobs.hold(Lane::Flush, true);
+    world.driver.set_memtable_bytes(1 << 20);
     world.driver.pass(410);
     let replies: Vec<_> =
         puts.into_iter().map(|put| world.reply(put).expect("an answer")).collect();
@@ -189,14 +207,14 @@ fn a_held_write_is_answered_at_its_deadline_and_was_not_applied() {
         let late = error(Some(late.clone()));
         assert_eq!((late.code, late.effect), (ErrorCode::DeadlineExceeded, Outcome::NotApplied));
     }
-    world.press(0.0);
+    world.relieve();
     world.store(KEY, "v");
 }
 
 #[test]
 fn held_writes_are_recorded_with_the_longest_wait() {
     let value = "v".repeat(1 << 20);
-    let mut world = World::under(0.999);
+    let mut world = World::under(0.99);
     let puts: Vec<_> = (0..6).map(|_| world.put(KEY, &value)).collect();
     world.driver.pass(1_500);
     assert!(puts.into_iter().all(|put| is_written(world.reply(put))));
@@ -215,7 +233,7 @@ fn held_writes_are_recorded_with_the_longest_wait() {
 #[test]
 fn a_node_that_stops_proposes_what_it_holds() {
     let value = "v".repeat(1 << 20);
-    let mut world = World::under(0.999);
+    let mut world = World::under(0.99);
     let puts: Vec<_> = (0..5).map(|_| world.put(KEY, &value)).collect();
     world.driver.turn();
     world.driver.event(Event::Drain);

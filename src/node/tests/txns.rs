@@ -51,10 +51,8 @@ impl World {
 /// Guarantee: W4, A2
 #[test]
 fn txn_results_equal_the_model() {
-    for (seed, machine) in
-        [(1, MapMachine::new()), (2, MapMachine::with_reads_on_disk()), (3, MapMachine::new())]
-    {
-        let mut world = World::with(seed, machine, |config| config.max_tombstones = 1);
+    for (seed, data) in [(1, Data::InMemory), (2, Data::OnDisk), (3, Data::InMemory)] {
+        let mut world = World::with(seed, data, |config| config.max_tombstones = 1);
         world.driver.settle();
         let mut source = TxnSource::new(seed);
         let mut model = TxnModel::default();
@@ -87,11 +85,11 @@ fn txn_results_equal_the_model() {
         assert!(changed > 100, "{changed}");
         let expected =
             model.keys.iter().map(|(key, (version, value))| (key, version.modified, value));
-        let live = world.driver.map().live().filter(|(key, ..)| key.starts_with(b"txn-"));
+        let live = world.scan(ScanRequest::new(ScanRange::Prefix(b"txn-"))).entries;
         let live: Vec<_> =
-            live.map(|(key, seq, value)| (key.to_vec(), seq, value.to_vec())).collect();
+            live.iter().map(|it| (it.key.to_vec(), it.seq, it.value.to_vec())).collect();
         assert_eq!(live, expected.map(|(k, s, v)| (k.clone(), s, v.clone())).collect::<Vec<_>>());
-        assert_eq!(world.driver.map().holds(), 0, "every state was released");
+        assert_eq!(world.snapshots(), 0, "every state was released");
     }
 }
 
@@ -132,7 +130,7 @@ fn txn_replies_of_one_turn_are_bounded() {
         let found = result(world.answer(origin));
         assert!(found.entry_bytes() > VALUE_BYTES);
     }
-    assert_eq!(world.driver.map().holds(), 0, "every state was released");
+    assert_eq!(world.snapshots(), 0, "every state was released");
 }
 
 /// Guarantee: S1, A4
@@ -224,8 +222,8 @@ fn txn_limits_are_checked_before_the_log_and_ranges_at_apply() {
     let deleted = world.txn(&all);
     let count = MAX_TXN_RANGE_KEYS as u64;
     assert_eq!(deleted.ops[0], OpResult::Deleted { count });
-    let mut left = world.driver.map().live();
-    assert!(left.all(|it| it.0.starts_with(beachdb_base::batch::RESERVED_KEY_PREFIX)));
+    let left = world.scan(ScanRequest::new(ALL));
+    assert_eq!((left.entries.len(), left.resume), (0, None));
 }
 
 #[test]
@@ -265,8 +263,8 @@ fn a_replay_chooses_the_same_branches() {
         })
     };
     let batches = [put_if(0, "1", "never"), put_if(1, "2", "never"), put_if(1, "never", "3")];
-    for machine in [MapMachine::new(), MapMachine::with_reads_on_disk()] {
-        let mut world = World::over(5, machine, &batches, |_| {});
+    for data in [Data::InMemory, Data::OnDisk] {
+        let mut world = World::over(5, data, &batches, |_| {});
         world.driver.settle();
         assert_eq!(world.value("k").as_deref(), Some("2"));
         assert_eq!(world.value("l").as_deref(), Some("3"));
@@ -280,8 +278,8 @@ fn a_replay_chooses_the_same_branches() {
 #[test]
 fn txn_compares_values_that_are_longer_than_the_operand() {
     use CompareIs::{Equal, Greater, Less, NotEqual};
-    for machine in [MapMachine::new(), MapMachine::with_reads_on_disk()] {
-        let mut world = World::with(6, machine, |_| {});
+    for data in [Data::InMemory, Data::OnDisk] {
+        let mut world = World::with(6, data, |_| {});
         world.driver.settle();
         let origin = world.put("k", "value");
         world.answer(origin);
@@ -369,10 +367,10 @@ fn txn_read_ahead_is_one_job() {
 
 #[test]
 fn large_txn_is_not_judged_after_each_job() {
-    let mut world = World::with(8, MapMachine::with_reads_on_disk(), |config| {
+    let mut world = World::with(8, Data::OnDisk, |config| {
         config.max_txn_ops = 2_000;
-    });
-    world.driver.settle();
+    })
+    .with_tombstones((0..2_000).map(|n| n.to_string()));
     let then_ops = (0..2_000).map(|n| put(&n.to_string(), "")).collect();
     let batch = encoded(&Txn { then_ops, ..Txn::default() });
     let origin = world.send(txn_request(&batch), 10_000);
@@ -382,7 +380,8 @@ fn large_txn_is_not_judged_after_each_job() {
     }
     world.driver.settle();
     assert!(result(world.reply(origin).unwrap()).succeeded);
-    let lookups = world.driver.map().lookups();
+    // Without a cache, each lookup of a key in a table is a miss.
+    let lookups = world.driver.node.engine().stats().cache.misses;
     assert!(lookups <= 6 * 2_000, "{lookups} lookups");
 }
 
@@ -435,7 +434,7 @@ fn queue_counts_the_memory_of_decoded_requests() {
 
 #[test]
 fn large_txn_leaves_out_entries_without_room() {
-    let mut world = World::with(1, MapMachine::new(), |_| {});
+    let mut world = World::with(1, Data::InMemory, |_| {});
     world.driver.settle();
     world.txn(&Txn { then_ops: vec![put("k", &"v".repeat(7 << 20))], ..Txn::default() });
     let txn = Txn { then_ops: vec![get("k"), get("k"), put("k", "")], ..Txn::default() };

@@ -52,6 +52,11 @@ fn waiting(world: &World) -> u64 {
     world.driver.node.stats(Nanos(0)).reads.watches
 }
 
+/// The watches without a reply, and their memory.
+fn places(world: &World) -> (usize, usize) {
+    world.driver.node.router.cx.admission.watches()
+}
+
 /// A node with a history, and its last sequence number.
 fn with_history() -> (World, u64) {
     let mut world = World::ready();
@@ -131,13 +136,13 @@ fn watch_of_a_closed_connection_is_dropped() {
     world.driver.event(Event::ConnectionClosed { conn: CONN });
     assert_eq!(waiting(&world), 0);
     world.store("tide", "low");
-    assert_eq!(world.driver.node.router.cx.admission.watches(), (0, 0));
+    assert_eq!(places(&world), (0, 0));
 }
 
 /// Watches have limits of their own, so that they neither fill the memory nor the queue.
 #[test]
 fn watches_are_bounded_and_leave_the_queue_to_others() {
-    let mut world = World::with(1, MapMachine::new(), |config| config.max_queued_requests = 3);
+    let mut world = World::with(1, Data::InMemory, |config| config.max_queued_requests = 3);
     world.driver.settle();
     let watches = [(); 4].map(|()| {
         let watch = world.send(all(0, 60_000), 100);
@@ -151,7 +156,7 @@ fn watches_are_bounded_and_leave_the_queue_to_others() {
     assert!(puts.into_iter().all(|put| is_written(world.reply(put))));
     assert!(watches[..3].iter().all(|watch| changes(world.reply(*watch)).0.len() == 3));
 
-    let mut world = World::with(1, MapMachine::new(), |config| {
+    let mut world = World::with(1, Data::InMemory, |config| {
         config.request_memory.input_bytes = 24 << 10;
         config.request_memory.queued_bytes = 4 << 10;
     });
@@ -212,8 +217,7 @@ fn watch_of_old_changes_reads_the_tables_and_then_waits() {
         let put = world.put("tide", &n.to_string());
         world.answer(put);
     }
-    // As after an installed snapshot.
-    world.driver.node.router.cx.replica.apply.recent_changes.reset(SequenceNumber(last + 3));
+    let mut world = world.restarted();
     let key = Key::of("tide");
     let old = world.send(key.from(last + 2, 5_000), 10_000);
     world.driver.turn();
@@ -327,7 +331,7 @@ fn first_watch_hears_what_is_written_before_the_history_begins() {
 /// Living clients ask again, and a client whose machine died does not.
 #[test]
 fn watches_free_their_places_early_while_there_are_many() {
-    let mut world = World::with(1, MapMachine::new(), |config| config.max_queued_requests = 4);
+    let mut world = World::with(1, Data::InMemory, |config| config.max_queued_requests = 4);
     world.driver.settle();
     let first = world.send(all(0, 0), 10_000);
     let (_, last) = changes(Some(world.answer(first)));
@@ -395,6 +399,7 @@ fn without_a_watch_or_a_transaction_there_is_no_history() {
         world.answer(put);
         world.driver.pass(60_000);
     }
+    world.driver.flush();
     let late = world.send(Request::Scan(next), 10_000);
     assert_eq!(error(Some(world.answer(late))).code, ErrorCode::SnapshotTooOld);
     world.driver.pass(2_000);

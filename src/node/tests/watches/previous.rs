@@ -75,7 +75,7 @@ fn waiting_watches_leave_by_deadline_close_and_drain() {
     world.driver.event(Event::ConnectionClosed { conn: 3 });
     world.driver.pass(200);
     assert_eq!(error(world.reply(late)).code, ErrorCode::DeadlineExceeded);
-    assert_eq!(world.driver.node.router.cx.admission.watches().0, 1);
+    assert_eq!(places(&world).0, 1);
     world.driver.event(Event::Drain);
     world.driver.settle();
     assert_eq!(error(world.reply(drained)).code, ErrorCode::ShuttingDown);

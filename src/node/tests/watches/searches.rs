@@ -14,19 +14,12 @@ fn with_old_changes() -> (World, u64) {
     batch.put(b"tide", b"low").unwrap();
     let put = world.send(write_request(&batch), 10_000);
     assert!(is_written(Some(world.answer(put))));
-    let now = world.driver.node.last_seq();
-    // As after an installed snapshot.
-    world.driver.node.router.cx.replica.apply.recent_changes.reset(now);
-    (world, last)
+    (world.restarted(), last)
 }
 
 fn jobs(last: u64, max_bytes: u32) -> Request<'static> {
     let from = SequenceNumber(last + 1);
     Request::Watch { from, wait_ms: 0, max_bytes, start: b"job/", end: b"job0" }
-}
-
-fn places(world: &World) -> usize {
-    world.driver.node.router.cx.admission.watches().0
 }
 
 #[test]
@@ -41,17 +34,17 @@ fn watches_that_leave_free_their_places_and_hold_up_no_search() {
     let late = world.send(keys[2].from(last + 1, 0), 100);
     let next = world.send(key.from(last + 1, 0), 60_000);
     world.driver.settle();
-    assert_eq!(places(&world), 4);
+    assert_eq!(places(&world).0, 4);
     world.driver.event(Event::ConnectionClosed { conn: 2 });
-    assert_eq!(places(&world), 3, "its place is free at once");
+    assert_eq!(places(&world).0, 3, "its place is free at once");
     world.driver.pass(200);
     assert_eq!(error(world.reply(late)).code, ErrorCode::DeadlineExceeded);
-    assert_eq!(places(&world), 2, "its place is free at once");
+    assert_eq!(places(&world).0, 2, "its place is free at once");
     world.sim.jobs.hold(Lane::Read, false);
     world.driver.settle();
     assert_eq!(changes(world.reply(searched)).0, [""; 0]);
     assert_eq!(changes(world.reply(next)).0.len(), 1);
-    assert_eq!(world.driver.node.router.cx.admission.watches(), (0, 0));
+    assert_eq!(places(&world), (0, 0));
 }
 
 /// The client repeats its question until the search, which takes longer than the client waits, has
