@@ -5,6 +5,7 @@
 use crate::test_requests::{
     delete_batch, error, get_request, put_batch, txn_request, value_of, write_as, write_request,
 };
+use crate::testing::Cluster;
 use beachdb_base::LogIndex;
 use beachdb_base::Nanos;
 use beachdb_base::ReplicaId;
@@ -20,7 +21,6 @@ mod drain;
 mod failover;
 mod formats;
 mod forwarding;
-mod harness;
 mod health;
 mod lease_reads;
 mod lease_time;
@@ -48,7 +48,6 @@ use super::*;
 use beachdb_base::{Member, MemberRole, NodeId, Term};
 use beachdb_env::sim::CrashKind;
 use beachdb_proto::{AdminRequest, Effect as Outcome, ErrorReply, Opcode, Staleness};
-use harness::Cluster;
 
 fn learner(replica: ReplicaId) -> Member {
     let peer_address = String::new();

@@ -10,7 +10,7 @@ use crate::replica::rows::sessions::{
 use crate::replica::rows::sessions::{StoredOutcome, condense};
 use crate::replica::rows::{Judged, Outcome};
 use crate::test_requests::{error, get_request, put_batch, write_request};
-use crate::testing::{Driver, Host};
+use crate::testing::Cluster;
 use beachdb_base::LogIndex;
 use beachdb_base::Membership;
 use beachdb_base::Nanos;
@@ -483,156 +483,125 @@ fn pitfall_26_a_replica_that_got_everything_as_a_snapshot_recognizes_a_retry() {
     assert_eq!(theirs.session_stats(), mine.session_stats());
 }
 
-/// A real node on a simulated disk, and what a client of sessions says to it.
-struct World {
-    host: Host,
-    max_sessions: usize,
-    requests: u64,
+/// A node that flushes often.
+fn small_node(seed: u64, max_sessions: usize) -> Cluster {
+    Cluster::alone(seed, |config| {
+        config.memtable_bytes = 16 << 10;
+        config.segment_bytes = 32 << 10;
+        config.log_bytes_before_flush = 8 << 10;
+        config.max_sessions = max_sessions;
+    })
 }
 
-impl World {
-    fn up(seed: u64, max_sessions: usize) -> Self {
-        let mut world = Self { host: Host::seeded(seed), max_sessions, requests: 0 };
-        world.open();
-        world
-    }
+fn crash_and_recover(cluster: &mut Cluster, kind: CrashKind) {
+    cluster.crash(1, kind);
+    cluster.restart(1);
+    cluster.driver(1).settle();
+}
 
-    fn driver(&mut self) -> &mut Driver {
-        self.host.driver()
-    }
+fn register(cluster: &mut Cluster) -> u64 {
+    let reply = cluster.ask_now(1, Request::Register);
+    let Response::Registered(session) = reply else { panic!("{reply:?}") };
+    assert_eq!(u64::from(session.window), WINDOW);
+    session.client_id
+}
 
-    fn open(&mut self) {
-        let config = NodeConfig {
-            memtable_bytes: 16 << 10,
-            segment_bytes: 32 << 10,
-            reserve_bytes: 0,
-            log_bytes_before_flush: 8 << 10,
-            max_sessions: self.max_sessions,
-            ..NodeConfig::new("data", "beach", NodeId(1), 7)
-        };
-        self.host.start(config).unwrap();
-        self.driver().settle();
-    }
+fn refusal(cluster: &mut Cluster, batch: &WriteBatch) -> ErrorReply {
+    error(Some(cluster.write_now(1, batch)))
+}
 
-    fn crash(&mut self, kind: CrashKind) {
-        self.host.crash(kind);
-        self.open();
-    }
-
-    fn send(&mut self, request: Request<'_>) -> Origin {
-        self.requests += 1;
-        let origin = Origin { conn: 1, request_id: self.requests };
-        self.driver().request(origin, request, 10_000);
-        origin
-    }
-
-    fn ask(&mut self, request: Request<'_>) -> Response {
-        let origin = self.send(request);
-        self.driver().settle();
-        self.driver().take_reply(origin).expect("an answer")
-    }
-
-    fn register(&mut self) -> u64 {
-        match self.ask(Request::Register) {
-            Response::Registered(session) => {
-                assert_eq!(u64::from(session.window), WINDOW);
-                session.client_id
-            }
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn write(&mut self, batch: &WriteBatch) -> Response {
-        self.ask(write_request(batch))
-    }
-
-    fn refusal(&mut self, batch: &WriteBatch) -> ErrorReply {
-        error(Some(self.write(batch)))
-    }
-
-    fn value(&mut self, key: &str) -> Option<(u64, Bytes)> {
-        match self.ask(get_request(key)) {
-            Response::Value { seq, value, .. } => Some((seq.0, value)),
-            Response::NotFound { .. } => None,
-            other => panic!("{other:?}"),
-        }
+/// A key's value, and the sequence number that wrote it.
+fn versioned(cluster: &mut Cluster, key: &str) -> Option<(u64, Bytes)> {
+    match cluster.ask_now(1, get_request(key)) {
+        Response::Value { seq, value, .. } => Some((seq.0, value)),
+        Response::NotFound { .. } => None,
+        other => panic!("{other:?}"),
     }
 }
 
 /// Guarantee: S1
 #[test]
 fn pitfall_36_a_retry_of_a_write_is_answered_like_the_first_try_and_not_applied_again() {
-    let mut world = World::up(1, 4);
-    let id = world.register();
-    let first = world.write(&session_put(id, 1, 1, "k", "one"));
+    let mut cluster = small_node(1, 4);
+    let id = register(&mut cluster);
+    let first = cluster.write_now(1, &session_put(id, 1, 1, "k", "one"));
     let Response::Written { last_seq, .. } = first else { panic!("{first:?}") };
-    world.write(&put_batch("k", "of another client"));
-    assert_eq!(world.write(&session_put(id, 1, 1, "k", "one")), first);
-    assert_eq!(world.value("k").unwrap().1, "of another client", "the retry changed nothing");
+    cluster.write_now(1, &put_batch("k", "of another client"));
+    assert_eq!(cluster.write_now(1, &session_put(id, 1, 1, "k", "one")), first);
+    assert_eq!(
+        versioned(&mut cluster, "k").unwrap().1,
+        "of another client",
+        "the retry changed nothing"
+    );
     for kind in [CrashKind::Process, CrashKind::PowerLoss] {
-        world.crash(kind);
-        assert_eq!(world.write(&session_put(id, 1, 1, "k", "one")), first, "after a {kind:?}");
+        crash_and_recover(&mut cluster, kind);
+        assert_eq!(
+            cluster.write_now(1, &session_put(id, 1, 1, "k", "one")),
+            first,
+            "after a {kind:?}"
+        );
     }
-    let second = world.write(&session_put(id, 2, 2, "k", "two"));
+    let second = cluster.write_now(1, &session_put(id, 2, 2, "k", "two"));
     let Response::Written { first_seq, .. } = second else { panic!("{second:?}") };
     assert!(first_seq > last_seq);
-    let stale = world.refusal(&session_put(id, 1, 1, "k", "one"));
+    let stale = refusal(&mut cluster, &session_put(id, 1, 1, "k", "one"));
     assert_eq!((stale.code, stale.effect), (ErrorCode::SessionStale, Fate::Unknown));
-    assert_eq!(world.value("k").unwrap(), (first_seq.0, Bytes::from("two")));
+    assert_eq!(versioned(&mut cluster, "k").unwrap(), (first_seq.0, Bytes::from("two")));
 }
 
 /// Guarantee: S1
 #[test]
 fn pitfall_36_two_tries_in_the_log_at_once_are_applied_once() {
-    let mut world = World::up(2, 4);
-    let id = world.register();
+    let mut cluster = small_node(2, 4);
+    let id = register(&mut cluster);
     let batch = session_put(id, 1, 1, "k", "v");
-    let before = world.driver().node.last_seq();
-    let tries: Vec<Origin> = (0..3).map(|_| world.send(write_request(&batch))).collect();
-    world.driver().settle();
+    let before = cluster.node(1).last_seq();
+    let tries: Vec<Origin> =
+        (0..3).map(|_| cluster.submit(1, write_request(&batch), 10_000)).collect();
+    cluster.driver(1).settle();
     let replies: Vec<Response> =
-        tries.into_iter().map(|origin| world.driver().take_reply(origin).unwrap()).collect();
+        tries.into_iter().map(|origin| cluster.reply(1, origin).unwrap()).collect();
     assert!(replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
-    assert_eq!(world.driver().node.last_seq(), before.next());
+    assert_eq!(cluster.node(1).last_seq(), before.next());
 }
 
 /// Guarantee: S3
 #[test]
 fn an_unknown_or_evicted_session_is_refused_and_the_effect_says_what_can_be_known() {
-    let mut world = World::up(3, 2);
-    let never = world.refusal(&session_put(1 << 40, 1, 1, "k", "v"));
+    let mut cluster = small_node(3, 2);
+    let never = refusal(&mut cluster, &session_put(1 << 40, 1, 1, "k", "v"));
     assert_eq!((never.code, never.effect), (ErrorCode::UnknownSession, Fate::NotApplied));
-    let first = world.register();
-    let second = world.register();
-    world.write(&session_put(first, 1, 1, "k", "first"));
-    let third = world.register();
-    assert_eq!(world.driver().node.stats(Nanos(0)).sessions.open, 2);
+    let first = register(&mut cluster);
+    let second = register(&mut cluster);
+    cluster.write_now(1, &session_put(first, 1, 1, "k", "first"));
+    let third = register(&mut cluster);
+    assert_eq!(cluster.node(1).stats(Nanos(0)).sessions.open, 2);
     // `second` was registered after `first`, but `first` was used after that.
-    let evicted = world.refusal(&session_put(second, 1, 1, "k", "second"));
+    let evicted = refusal(&mut cluster, &session_put(second, 1, 1, "k", "second"));
     assert_eq!((evicted.code, evicted.effect), (ErrorCode::UnknownSession, Fate::Unknown));
-    assert_eq!(world.value("k").unwrap().1, "first");
+    assert_eq!(versioned(&mut cluster, "k").unwrap().1, "first");
     assert!(matches!(
-        world.write(&session_put(third, 1, 1, "k", "third")),
+        cluster.write_now(1, &session_put(third, 1, 1, "k", "third")),
         Response::Written { .. }
     ));
-    world.crash(CrashKind::PowerLoss);
-    let evicted = world.refusal(&session_put(second, 1, 1, "k", "second"));
+    crash_and_recover(&mut cluster, CrashKind::PowerLoss);
+    let evicted = refusal(&mut cluster, &session_put(second, 1, 1, "k", "second"));
     assert_eq!(evicted.code, ErrorCode::UnknownSession, "for good");
     assert!(matches!(
-        world.write(&session_put(first, 2, 1, "k", "again")),
+        cluster.write_now(1, &session_put(first, 2, 1, "k", "again")),
         Response::Written { .. }
     ));
 }
 
 #[test]
 fn no_read_shows_the_rows_of_sessions() {
-    let mut world = World::up(4, 4);
-    let id = world.register();
-    world.write(&session_put(id, 1, 1, "k", "v"));
+    let mut cluster = small_node(4, 4);
+    let id = register(&mut cluster);
+    cluster.write_now(1, &session_put(id, 1, 1, "k", "v"));
     let whole = ScanRequest::new(ScanRange::Range { start: b"", end: b"" });
     let prefix = ScanRequest::new(ScanRange::Prefix(RESERVED_KEY_PREFIX));
     for (range, keys) in [(whole, vec![Bytes::from("k")]), (prefix, vec![])] {
-        let Response::Scan(page) = world.ask(Request::Scan(range)) else { panic!() };
+        let Response::Scan(page) = cluster.ask_now(1, Request::Scan(range)) else { panic!() };
         let found: Vec<Bytes> = page.entries.into_iter().map(|entry| entry.key).collect();
         assert_eq!((found, page.resume), (keys, None));
     }
@@ -646,9 +615,9 @@ fn no_read_shows_the_rows_of_sessions() {
 fn random_retries_through_crashes_apply_every_write_once() {
     for seed in beachdb_env::sim::sweep(0..25) {
         println!("seed {seed}");
-        let mut world = World::up(seed, 8);
+        let mut cluster = small_node(seed, 8);
         let mut random = SimRandom::new(seed ^ 0x5e55);
-        let ids: Vec<u64> = (0..4).map(|_| world.register()).collect();
+        let ids: Vec<u64> = (0..4).map(|_| register(&mut cluster)).collect();
         let mut answers: BTreeMap<(u64, u64), Response> = BTreeMap::new();
         let mut next = vec![1u64; ids.len()];
         for _ in 0..80 {
@@ -666,25 +635,24 @@ fn random_retries_through_crashes_apply_every_write_once() {
                 // The key tells how often it was written: its sequence number changes every time.
                 let key = format!("c{client}w{sequence}");
                 let batch = session_put(id, sequence, oldest_open, &key, "once");
-                tries.push((sequence, world.send(write_request(&batch))));
+                tries.push((sequence, cluster.submit(1, write_request(&batch), 10_000)));
                 next[client] = next[client].max(sequence + 1);
             }
             match random.below(10) {
                 0 => {
-                    world.driver().turn();
-                    world.crash(CrashKind::PowerLoss);
+                    cluster.driver(1).turn();
+                    crash_and_recover(&mut cluster, CrashKind::PowerLoss);
                 }
                 1 => {
-                    world.driver().turn();
-                    world.driver().run_lane(beachdb_env::Lane::Log);
-                    world.crash(CrashKind::Process);
+                    cluster.driver(1).turn();
+                    cluster.driver(1).run_lane(beachdb_env::Lane::Log);
+                    crash_and_recover(&mut cluster, CrashKind::Process);
                 }
-                _ => world.driver().settle(),
+                _ => cluster.driver(1).settle(),
             }
             for (sequence, origin) in tries {
                 // Lost in a crash, or by the client.
-                let Some(reply) = world.driver().take_reply(origin).filter(|_| random.chance(2, 3))
-                else {
+                let Some(reply) = cluster.reply(1, origin).filter(|_| random.chance(2, 3)) else {
                     continue;
                 };
                 assert!(matches!(reply, Response::Written { .. }), "{reply:?}");
@@ -695,11 +663,11 @@ fn random_retries_through_crashes_apply_every_write_once() {
         for ((id, sequence), answer) in answers {
             let client = ids.iter().position(|i| *i == id).unwrap();
             let Response::Written { last_seq, .. } = answer else { unreachable!() };
-            let found = world.value(&format!("c{client}w{sequence}"));
+            let found = versioned(&mut cluster, &format!("c{client}w{sequence}"));
             assert_eq!(found, Some((last_seq.0, Bytes::from("once"))), "written again later");
         }
-        world.driver().pass(1_000);
-        let node = &world.driver().node;
+        cluster.driver(1).pass(1_000);
+        let node = cluster.node(1);
         let rows = node.machine().internal_rows().unwrap();
         let mirror = Replicated::from_rows(8, &rows).unwrap();
         assert_eq!(mirror.session_stats(), node.stats(Nanos(0)).sessions);

@@ -1,7 +1,7 @@
 //! Two of three voters are lost for ever, and the third becomes a new cluster.
 
-use super::harness::Cluster;
 use super::*;
+use crate::testing::Cluster;
 
 /// Three nodes; the leader has acknowledged what all hold, and holds more that nobody has seen.
 fn minority(change: fn(&mut NodeConfig)) -> (Cluster, u64, Vec<u64>) {

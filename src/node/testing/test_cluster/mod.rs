@@ -1,25 +1,23 @@
-//! [`Cluster`]: a [`SimCluster`] with a client, disk faults, and a network that delivers at once,
-//! loses every n-th message, or cuts links.
+//! [`Cluster`]: the nodes of this crate's tests, on real engines and simulated disks. A single node
+//! is a cluster of one.
+//!
+//! This file starts the nodes and carries their messages. The network delivers at once, loses every
+//! n-th message, or cuts links. [`client`] sends requests, and [`disks`] changes the disks. To step
+//! a node turn by turn and job by job, a test uses its [`Driver`](super::Driver).
 
-use crate::OutgoingPulse;
-use crate::test_requests::{delete_batch, get_request, put_batch, value_of, write_request};
+mod client;
+mod disks;
+
 use crate::testing::{Links, SimCluster, newest_leader};
-use crate::{
-    Admin, Bootstrap, Event, NewCluster, NodeConfig, OpenError, Origin, PeerFacts, RecoverError,
-    Recovery, RecoveryPlan,
-};
+use crate::{Bootstrap, Event, NodeConfig, OutgoingPulse, PeerFacts};
 use beachdb_base::batch::WriteBatch;
-use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
-use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
-use beachdb_env::{Disk, Jobs, Lane};
-use beachdb_proto::{ErrorReply, HelloRequest, Request, Response};
+use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_env::Jobs;
+use beachdb_env::sim::CrashKind;
 use beachdb_raft::{LogView, Message, Role};
-use beachdb_raft_log::{COMMIT_RECORD_BYTES, LogImage, SLOT_COMMIT, STATE_FORMAT};
-use beachdb_wal::{self as wal, LogKind, RecordKind};
 use std::collections::BTreeSet;
 use std::ops::{Deref, DerefMut};
 
-const RAFT_DIR: &str = "data/raft";
 /// How time passes.
 const STEP_MS: u64 = 10;
 const DISTANCE_MS: u64 = 100;
@@ -71,15 +69,20 @@ fn incarnation(node: u64, life: u64) -> u64 {
     100 * life + node
 }
 
+/// The settings of a node whose files are small.
+fn small_config(node: u64, incarnation: u64) -> NodeConfig {
+    let usual = NodeConfig::new("data", "beach", NodeId(node), incarnation);
+    NodeConfig { segment_bytes: 1 << 20, reserve_bytes: 0, ..usual }
+}
+
 impl Cluster {
     /// Nodes 1 to `nodes`, voters from the beginning.
     pub fn of(nodes: u64, change: fn(&mut NodeConfig)) -> Self {
         Self::seeded(0, nodes, change)
     }
 
-    /// The same with other timeouts for each seed.
-    pub fn seeded(seed: u64, nodes: u64, change: fn(&mut NodeConfig)) -> Self {
-        let mut cluster = Self {
+    fn empty(seed: u64, change: fn(&mut NodeConfig)) -> Self {
+        Self {
             nodes: SimCluster::new(Links::Given),
             cuts: BTreeSet::new(),
             lose_one_of: 0,
@@ -92,7 +95,29 @@ impl Cluster {
             next_request: 1,
             seed,
             change,
-        };
+        }
+    }
+
+    /// Node 1, which forms a cluster of its own. It is down, and its disk is empty.
+    pub fn alone_and_down(seed: u64, change: impl FnOnce(&mut NodeConfig)) -> Self {
+        let mut config = small_config(1, 7);
+        change(&mut config);
+        let mut cluster = Self::empty(seed, |_| {});
+        cluster.add(seed, config);
+        cluster
+    }
+
+    /// The same node, started and idle.
+    pub fn alone(seed: u64, change: impl FnOnce(&mut NodeConfig)) -> Self {
+        let mut cluster = Self::alone_and_down(seed, change);
+        cluster.start(1).unwrap();
+        cluster.driver(1).settle();
+        cluster
+    }
+
+    /// Like [`Cluster::of`], with other timeouts for each seed.
+    pub fn seeded(seed: u64, nodes: u64, change: fn(&mut NodeConfig)) -> Self {
+        let mut cluster = Self::empty(seed, change);
         let replica = |n| ReplicaId { node: NodeId(n), incarnation: incarnation(n, 0) };
         let members = Membership::of_voters((1..=nodes).map(replica));
         for node in 1..=nodes {
@@ -129,13 +154,8 @@ impl Cluster {
     }
 
     fn begin(&mut self, node: u64, life: u64, bootstrap: Bootstrap) {
-        let mut config = NodeConfig {
-            bootstrap,
-            segment_bytes: 1 << 20,
-            reserve_bytes: 0,
-            max_tombstones: 1,
-            ..NodeConfig::new("data", "beach", NodeId(node), incarnation(node, life))
-        };
+        let small = small_config(node, incarnation(node, life));
+        let mut config = NodeConfig { bootstrap, max_tombstones: 1, ..small };
         (self.change)(&mut config);
         self.nodes.add(1_000 * self.seed + node + 10 * life, config);
         self.open(node);
@@ -225,17 +245,6 @@ impl Cluster {
         std::mem::take(&mut self.intercepted)
     }
 
-    /// The client of [`Cluster::send`] asks every running node for `NOT_LEADER` in place of
-    /// forwarding.
-    pub fn redirect(&mut self) {
-        let hello =
-            HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: true };
-        for node in self.running() {
-            let greeted = self.ask(node, Request::Hello(hello));
-            assert!(matches!(greeted, Response::Hello(_)), "{greeted:?}");
-        }
-    }
-
     /// Lets time pass.
     pub fn pass(&mut self, ms: u64) {
         self.run_until_or(ms, |_| false);
@@ -287,119 +296,6 @@ impl Cluster {
         self.leaders()[0]
     }
 
-    pub fn next_request(&mut self) -> u64 {
-        self.next_request += 1;
-        self.next_request - 1
-    }
-
-    pub fn send(&mut self, node: u64, request: Request<'_>) -> Origin {
-        let origin = Origin { conn: 1, request_id: self.next_request() };
-        self.driver(node).request(origin, request, 10_000);
-        self.settle();
-        origin
-    }
-
-    pub fn send_put(&mut self, node: u64, key: &str, value: &str) -> Origin {
-        self.send_batch(node, &put_batch(key, value))
-    }
-
-    pub fn send_batch(&mut self, node: u64, batch: &WriteBatch) -> Origin {
-        self.send(node, write_request(batch))
-    }
-
-    pub fn send_delete(&mut self, node: u64, key: &str) -> Origin {
-        self.send_batch(node, &delete_batch(key))
-    }
-
-    pub fn send_get(&mut self, node: u64, key: &str) -> Origin {
-        self.send(node, get_request(key))
-    }
-
-    pub fn reply(&mut self, node: u64, origin: Origin) -> Option<Response> {
-        self.driver(node).take_reply(origin)
-    }
-
-    /// A request and its reply.
-    pub fn ask(&mut self, node: u64, request: Request<'_>) -> Response {
-        let origin = self.send(node, request);
-        self.answer(node, origin)
-    }
-
-    /// Waits for the reply.
-    pub fn answer(&mut self, node: u64, origin: Origin) -> Response {
-        for _ in 0..2_000 {
-            if let Some(reply) = self.reply(node, origin) {
-                return reply;
-            }
-            self.pass(STEP_MS);
-        }
-        panic!("no answer");
-    }
-
-    /// A put that must be acknowledged, if need be after a while.
-    pub fn put(&mut self, node: u64, key: &str, value: &str) {
-        for _ in 0..500 {
-            let origin = self.send_put(node, key, value);
-            match self.answer(node, origin) {
-                Response::Written { .. } => return,
-                Response::Error(e) if e.safe_to_retry() => self.pass(STEP_MS),
-                other => panic!("put {key}: {other:?}"),
-            }
-        }
-        panic!("put {key} is refused again and again");
-    }
-
-    pub fn get(&mut self, node: u64, key: &str) -> Option<String> {
-        let origin = self.send_get(node, key);
-        value_of(self.answer(node, origin))
-    }
-
-    /// A session's id.
-    pub fn register(&mut self, node: u64) -> u64 {
-        match self.ask(node, Request::Register) {
-            Response::Registered(registered) => registered.client_id,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// A put of a session.
-    pub fn put_as(
-        &mut self,
-        node: u64,
-        session: u64,
-        sequence: u64,
-        key: &str,
-        value: &str,
-    ) -> Result<LogIndex, ErrorReply> {
-        let mut batch = put_batch(key, value);
-        batch.set_client(session, sequence, 1);
-        let origin = self.send_batch(node, &batch);
-        match self.answer(node, origin) {
-            Response::Written { index, .. } => Ok(index),
-            Response::Error(error) => Err(error),
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// An operator's command, tried again while the node is busy.
-    pub fn admin(&mut self, node: u64, command: Admin) -> Result<LogIndex, ErrorReply> {
-        for _ in 0..500 {
-            let origin = Origin { conn: 2, request_id: self.next_request() };
-            let deadline = self.now().plus(Nanos::from_millis(10_000).0);
-            self.driver(node).event(Event::Admin { origin, command: command.clone(), deadline });
-            self.settle();
-            match self.answer(node, origin) {
-                Response::Written { index, .. } => return Ok(index),
-                Response::Error(e) if e.code == beachdb_proto::ErrorCode::Busy => {
-                    self.pass(STEP_MS)
-                }
-                Response::Error(error) => return Err(error),
-                other => panic!("{other:?}"),
-            }
-        }
-        panic!("{command:?} is refused again and again");
-    }
-
     /// Messages from `from` to `to` are lost from now on.
     pub fn cut(&mut self, from: u64, to: u64) {
         self.cuts.insert((from, to));
@@ -424,32 +320,8 @@ impl Cluster {
         self.lose_one_of = n;
     }
 
-    /// A held lane is a disk that hangs.
-    pub fn hold(&mut self, node: u64, lane: Lane, held: bool) {
-        self.host(node).jobs.hold(lane, held);
-    }
-
     pub fn crash(&mut self, node: u64, kind: CrashKind) {
         self.host_mut(node).crash(kind);
-    }
-
-    /// Lets the node's disk do this many more operations and then crash, while `run` goes on; how
-    /// many it did, and whether it came to the crash.
-    pub fn crash_after_operations(
-        &mut self,
-        node: u64,
-        operations: u64,
-        kind: CrashKind,
-        run: impl FnOnce(&mut Self),
-    ) -> (u64, bool) {
-        let disk = self.host(node).disk.clone();
-        let before = disk.op_count();
-        disk.crash_at(before + operations);
-        run(self);
-        let done = disk.op_count() - before;
-        let crashed = disk.is_down();
-        self.crash(node, kind);
-        (done, crashed)
     }
 
     /// Opens the node again, after a crash or in its place.
@@ -458,107 +330,6 @@ impl Cluster {
             self.crash(node, CrashKind::Process);
         }
         self.open(node);
-    }
-
-    /// What `beachd recover` does to a node that is down, and then the power goes. Also the last
-    /// entry that its log had.
-    pub fn recover(
-        &mut self,
-        node: u64,
-        life: u64,
-    ) -> Result<(RecoveryPlan, LogIndex), RecoverError> {
-        assert!(!self.is_up(node), "node {node} is up");
-        let env = self.host(node).env();
-        let last = LogImage::read(&env, RAFT_DIR.as_ref()).expect("a whole log").last().0;
-
-        let fresh = (incarnation(node, life), ClusterUid(life));
-        let recovery = Recovery::prepare(&env, "data".as_ref(), fresh, &NewCluster::default())?;
-        let plan = recovery.carry_out()?;
-        self.crash(node, CrashKind::PowerLoss);
-        Ok((plan, last))
-    }
-
-    /// The log of a node that is down no longer records how far it is committed, as after older
-    /// software has written to it.
-    pub fn forget_commit(&mut self, node: u64) {
-        let options = wal::Options {
-            segment_bytes: self.config(node).segment_bytes,
-            ..wal::Options::new(LogKind::RaftLog, RAFT_DIR)
-        };
-        let opened = wal::open(&self.host(node).env().disk, options, &mut |_| Ok(()));
-        let (mut writer, _) = opened.expect("a whole log");
-        let record = [0; COMMIT_RECORD_BYTES];
-        writer.append(RecordKind::State, SLOT_COMMIT, STATE_FORMAT, &record);
-        writer.sync_blocking().expect("space");
-        writer.close_blocking().expect("space");
-        self.crash(node, CrashKind::Process);
-    }
-
-    /// Every file of the node's log rots, behind its header.
-    pub fn rot_log(&mut self, node: u64) {
-        let disk = &self.host(node).disk;
-        for file in disk.list(RAFT_DIR.as_ref()).expect("the log's directory") {
-            let path = std::path::Path::new(RAFT_DIR).join(&file.name);
-            let len = disk.read_file(&path).expect("a file").len() as u64;
-            for offset in (64..len).step_by(16) {
-                disk.flip(&path, offset, 1);
-            }
-        }
-    }
-
-    /// Nothing new fits on the node's disk, or everything does again.
-    pub fn fill_disk(&mut self, node: u64, full: bool) {
-        let disk = &self.host(node).disk;
-        disk.set_capacity(full.then(|| disk.used_bytes()));
-    }
-
-    /// The node's disk has room for this many more bytes.
-    pub fn shrink_disk(&mut self, node: u64, free_bytes: u64) {
-        let disk = &self.host(node).disk;
-        disk.set_capacity(Some(disk.used_bytes() + free_bytes));
-    }
-
-    /// Somebody renames the node's data directory.
-    pub fn lose_data_dir(&mut self, node: u64) {
-        let disk = &self.host(node).disk;
-        disk.rename("data".as_ref(), "elsewhere".as_ref()).expect("a directory");
-    }
-
-    /// No table of the node can be read, or all can again.
-    pub fn break_tables(&mut self, node: u64, broken: bool) {
-        let disk = &self.host(node).disk;
-        disk.clear_faults();
-        if broken {
-            let on = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
-            disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
-        }
-    }
-
-    /// Opens a node that crashed after its log's files were removed; what it says.
-    pub fn open_without_log(&mut self, node: u64) -> String {
-        let disk = &self.host(node).disk;
-        for file in disk.list(RAFT_DIR.as_ref()).expect("the log's directory") {
-            let path = std::path::Path::new(RAFT_DIR).join(&file.name);
-            disk.remove(&path).expect("a file");
-        }
-        self.open_again(node)
-    }
-
-    /// Opens a node that did not open before; what it says.
-    pub fn open_again(&mut self, node: u64) -> String {
-        self.start(node).expect_err("the start is refused").to_string()
-    }
-
-    /// Opens a node that crashed while its disk is full, to look at what happens: it does nothing
-    /// more. Its disk has room again afterwards.
-    pub fn open_on_a_full_disk(&mut self, node: u64) -> Result<(), OpenError> {
-        self.fill_disk(node, true);
-        let config = self.config(node).clone();
-        let opened = self.host_mut(node).start(config).map(drop);
-
-        self.crash(node, CrashKind::Process);
-        self.fill_disk(node, false);
-        opened
     }
 
     pub fn drain(&mut self, node: u64) {
