@@ -4,6 +4,8 @@ mod cluster;
 mod driver;
 mod host;
 #[cfg(test)]
+mod script;
+#[cfg(test)]
 mod test_cluster;
 #[cfg(test)]
 pub(crate) mod txn_model;
