@@ -15,20 +15,22 @@
 //! - A backup keeps replaced sstables on the disk. It therefore ends with its last piece, with its
 //!   connection, or after [`IDLE_NS`] without a request.
 
-use crate::replica::jobs::JobOwner;
-use crate::replica::machine::{ReadFault, SnapshotSource};
-use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::replica::machine::SnapshotSource;
+use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
+use crate::requests::table::{Slot, Ticket};
+use crate::requests::tasks::{self, with};
 use beachdb_base::backup::{BackupRead, PIECE_BYTES, RegionHead};
 use beachdb_base::{LogIndex, Nanos, RegionId, SequenceNumber};
 use beachdb_engine::snapshot::SnapshotBody;
-use beachdb_env::{Completion, JobId, Lane};
+use beachdb_env::Lane;
+use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode, Response};
-use beachdb_proto::{Refusal, Reply};
 use bytes::Bytes;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io;
+use std::rc::Rc;
 
 const MAX_BACKUPS: usize = 4;
 /// A pipe to other storage may pause for minutes.
@@ -36,26 +38,34 @@ const IDLE_NS: u64 = 600_000_000_000;
 const RETRY_MS: u32 = 1_000;
 
 enum Backup {
-    /// Until everything up to this entry is in sstables.
-    Flushing(Ticket, LogIndex),
+    /// A task works for this request.
+    Working(Ticket),
     /// Since this time.
     Idle(Box<dyn SnapshotSource>, Nanos),
-    /// The source is `None` while the job builds it, or reads the last piece.
-    Reading(Ticket, JobId, Option<Box<dyn SnapshotSource>>),
 }
 
-/// The backups in progress.
+impl Backup {
+    fn expiry(&self) -> Option<Nanos> {
+        let Self::Idle(_, since) = self else { return None };
+        Some(since.plus(IDLE_NS))
+    }
+}
+
 #[derive(Default)]
-pub(crate) struct Backups {
+struct Progress {
     by_connection: BTreeMap<u64, Backup>,
-    /// The job that builds sstables in memory. It may outlive its backup.
-    build: Option<JobId>,
+    /// A job builds sstables in memory. It may outlive its backup.
+    is_building: bool,
     /// The connection of the last backup with such sstables.
     in_memory: Option<u64>,
 }
 
-pub(super) fn value(value: Bytes, applied: SequenceNumber) -> Reply {
-    Reply::Done(Response::Value { seq: applied, applied, value })
+/// The backups in progress. Their tasks have a clone.
+#[derive(Clone, Default)]
+pub(crate) struct Backups(Rc<RefCell<Progress>>);
+
+pub(super) const fn value(value: Bytes, applied: SequenceNumber) -> Response {
+    Response::Value { seq: applied, applied, value }
 }
 
 impl Backups {
@@ -68,105 +78,138 @@ impl Backups {
     ) -> Result<(), Refusal> {
         let conn = arrival.origin.conn;
         let bad = |why| Err(Refusal::new(ErrorCode::BadRequest, Effect::None, why));
-        let next = match (read, self.by_connection.get(&conn)) {
-            (_, Some(Backup::Flushing(..) | Backup::Reading(..))) => {
+        let mut progress = self.0.borrow_mut();
+        match (read, progress.by_connection.get(&conn)) {
+            (_, Some(Backup::Working(_))) => {
                 return bad("this connection already waits for a part of its backup");
             }
-            (BackupRead::Begin, None) if self.by_connection.len() >= MAX_BACKUPS => {
+            (BackupRead::Begin, None) if progress.by_connection.len() >= MAX_BACKUPS => {
                 let message = format!("{MAX_BACKUPS} backups of this node are in progress; retry");
                 return Err(cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message));
             }
-            (BackupRead::Begin, _) => {
-                let ticket = cx.admission.admit(cx.now, arrival)?;
-                cx.replica.machine_mut().freeze();
-                cx.replica.machine_mut().maintain(cx.now, false);
-                Backup::Flushing(ticket, cx.replica.machine().applied().0)
-            }
             (BackupRead::Piece(_), None) => {
                 return bad("the backup was interrupted by a lost connection or a long pause; \
-                            make a new one");
+                    make a new one");
             }
-            (BackupRead::Piece(offset), Some(Backup::Idle(source, _))) => {
-                let Some(left @ 1..) = source.meta().bytes.checked_sub(offset) else {
-                    return bad("the offset is after the end of the backup");
-                };
-                let ticket = cx.admission.admit(cx.now, arrival)?;
-                let read = source.read(offset, left.min(PIECE_BYTES as u64) as usize);
-                let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, read);
-                let source = match self.by_connection.remove(&conn) {
-                    Some(Backup::Idle(source, _)) if left > PIECE_BYTES as u64 => Some(source),
-                    _ => None,
-                };
-                Backup::Reading(ticket, job, source)
+            (BackupRead::Piece(at), Some(Backup::Idle(source, _))) if at >= source.meta().bytes => {
+                return bad("the offset is after the end of the backup");
             }
-        };
-        self.by_connection.insert(conn, next);
+            _ => {}
+        }
+
+        let ticket = cx.admit(arrival)?;
+        let before = progress.by_connection.insert(conn, Backup::Working(Rc::clone(&ticket)));
+        drop(progress);
+
+        let backups = self.clone();
+        tasks::serve(cx, ticket, async move |ticket| {
+            let result = match (read, before) {
+                (BackupRead::Piece(offset), Some(Backup::Idle(source, _))) => {
+                    read_piece(ticket, source, offset).await
+                }
+                (_, earlier) => {
+                    drop(earlier);
+                    backups.begin(ticket).await
+                }
+            };
+            backups.end_request(ticket, result)
+        });
         Ok(())
     }
 
-    /// Answers the backups whose flush has ended, or cannot end.
-    pub fn end_turn(&mut self, cx: &mut Context) {
-        if self.by_connection.is_empty() {
-            return;
+    /// Keeps the source for the next piece, or ends the backup.
+    fn end_request(&self, ticket: &Slot, result: Part) -> Result<Response, Refusal> {
+        // After a cancelled request, the connection may have begun another backup.
+        if !ticket.is_open() {
+            return result.map(|(response, _)| response);
         }
-        let machine = cx.replica.machine();
-        let durable = machine.durable_applied().0;
-        let is_stuck = machine.read_only_reason().is_some();
-        let is_over = |_: &u64, backup: &mut Backup| match backup {
-            Backup::Flushing(_, through) => *through <= durable || is_stuck,
-            _ => false,
-        };
-        for (_, backup) in self.by_connection.extract_if(.., is_over).collect::<Vec<_>>() {
-            let Backup::Flushing(ticket, through) = backup else { continue };
-            if through <= durable {
-                let source = pin(cx);
-                self.begin(cx, &ticket, source);
-            } else {
-                self.build_in_memory(cx, ticket, through);
-            }
+        let by_connection = &mut self.0.borrow_mut().by_connection;
+        by_connection.remove(&ticket.origin.conn);
+        let (response, source) = result?;
+        if let Some(source) = source {
+            by_connection.insert(ticket.origin.conn, Backup::Idle(source, with(|cx| cx.now)));
         }
+        Ok(response)
     }
 
-    /// Starts the job that builds the sstables for which the disk has no room.
-    fn build_in_memory(&mut self, cx: &mut Context, ticket: Ticket, through: LogIndex) {
-        let has_memory = self.in_memory.is_some_and(|conn| self.by_connection.contains_key(&conn));
-        if has_memory || self.build.is_some() {
+    /// Pins everything that is applied now, and replies with its head.
+    async fn begin(&self, ticket: &Slot) -> Part {
+        let through = with(|cx| {
+            cx.replica.machine_mut().freeze();
+            cx.replica.machine_mut().maintain(cx.now, false);
+            cx.replica.machine().applied().0
+        });
+        let source = match tasks::until(|cx| flushed(cx, through)).await {
+            Ok(()) => with(pin),
+            Err(no_space) => self.build_in_memory(ticket, through, no_space).await?,
+        };
+
+        with(|cx| {
+            let Some(head) = source.as_deref().and_then(|source| head_of(cx, source)) else {
+                let message = "this node has no data yet; use a member of the cluster";
+                return Err(ticket.refusal(ErrorCode::BadRequest, message));
+            };
+            let by = cx.logged_name(ticket.caller());
+            log::info!("backup: begins last_seq={} bytes={} by={by:?}", head.last_seq, head.bytes);
+            Ok((value(head.encode().into(), head.last_seq), source))
+        })
+    }
+
+    /// Builds the sstables for which the disk has no room.
+    async fn build_in_memory(
+        &self,
+        ticket: &Slot,
+        through: LogIndex,
+        no_space: String,
+    ) -> Result<Option<Box<dyn SnapshotSource>>, Refusal> {
+        let conn = ticket.origin.conn;
+        let is_taken = {
+            let Progress { by_connection, is_building, in_memory } = &*self.0.borrow();
+            *is_building
+                || in_memory.is_some_and(|it| it != conn && by_connection.contains_key(&it))
+        };
+        if is_taken {
             let message = "this node has a full disk, and serves one backup at a time; retry";
-            let busy = cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message);
-            return cx.end(&ticket, busy);
+            return Err(with(|cx| {
+                cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message)
+            }));
         }
-        let members = cx.replica.rows().members_at(through).filter(|(_, all)| !all.is_empty());
-        let Some(members) = members.cloned() else { return self.begin(cx, &ticket, None) };
 
-        let Some(build) = cx.replica.machine().unflushed_snapshot(through, members) else {
-            let reason = cx.replica.machine().read_only_reason().unwrap_or_default();
-            let message = format!("the data in memory cannot be flushed: {reason}");
-            return cx.end(&ticket, ticket.refusal(ErrorCode::NoSpace, message));
-        };
-        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Flush, build);
-        self.build = Some(job);
-        self.in_memory = Some(ticket.origin.conn);
-        self.by_connection.insert(ticket.origin.conn, Backup::Reading(ticket, job, None));
+        let members = with(|cx| cx.replica.rows().members_at(through).cloned());
+        let Some(members) = members.filter(|(_, all)| !all.is_empty()) else { return Ok(None) };
+        let build = with(|cx| cx.replica.machine().unflushed_snapshot(through, members));
+        let build = build.ok_or_else(|| ticket.refusal(ErrorCode::NoSpace, no_space))?;
+
+        self.0.borrow_mut().in_memory = Some(conn);
+        self.0.borrow_mut().is_building = true;
+        let built = tasks::job(Lane::Flush, build).await;
+        self.0.borrow_mut().is_building = false;
+        built.map(Some).map_err(|fault| ticket.refusal(ErrorCode::ReadError, fault.to_string()))
     }
+}
 
-    /// Replies with the head of a backup, and keeps its source for the pieces.
-    fn begin(
-        &mut self,
-        cx: &mut Context,
-        ticket: &Ticket,
-        source: Option<Box<dyn SnapshotSource>>,
-    ) {
-        let head = source.as_deref().and_then(|source| head_of(cx, source));
-        let (Some(source), Some(head)) = (source, head) else {
-            let message = "this node has no data yet; use a member of the cluster";
-            return cx.end(ticket, ticket.refusal(ErrorCode::BadRequest, message));
-        };
+/// The reply to a request, and the source of the pieces that remain.
+type Part = Result<(Response, Option<Box<dyn SnapshotSource>>), Refusal>;
 
-        let by = cx.logged_name(ticket.caller());
-        log::info!("backup: begins last_seq={} bytes={} by={by:?}", head.last_seq, head.bytes);
-        self.by_connection.insert(ticket.origin.conn, Backup::Idle(source, cx.now));
-        cx.end(ticket, value(head.encode().into(), head.last_seq));
+async fn read_piece(ticket: &Slot, source: Box<dyn SnapshotSource>, offset: u64) -> Part {
+    let left = source.meta().bytes - offset;
+    let read = source.read(offset, left.min(PIECE_BYTES as u64) as usize);
+    let source = (left > PIECE_BYTES as u64).then_some(source);
+
+    let piece = tasks::job(Lane::Maintenance, read).await;
+    let (piece, _) =
+        piece.map_err(|error| ticket.refusal(ErrorCode::ReadError, error.to_string()))?;
+    Ok((value(piece, with(|cx| cx.replica.machine().last_seq())), source))
+}
+
+/// Whether everything up to this entry is in sstables, or why it cannot be; `None` until then.
+pub(super) fn flushed(cx: &Context, through: LogIndex) -> Option<Result<(), String>> {
+    let machine = cx.replica.machine();
+    if machine.durable_applied().0 >= through {
+        return Some(Ok(()));
     }
+    let reason = machine.read_only_reason()?;
+    Some(Err(format!("the data in memory cannot be flushed: {reason}")))
 }
 
 /// Pins the sstables of the last flush.
@@ -190,78 +233,20 @@ fn head_of(cx: &Context, source: &dyn SnapshotSource) -> Option<RegionHead> {
 }
 
 impl Feature for Backups {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        let wakeup = |backup: &Backup| match backup {
-            Backup::Idle(_, since) => Some(since.plus(IDLE_NS)),
-            Backup::Flushing(_, through) => {
-                (*through <= cx.replica.machine().durable_applied().0).then_some(Nanos::ZERO)
-            }
-            Backup::Reading(..) => None,
-        };
-        self.by_connection.values().filter_map(wakeup).min()
+    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
+        self.0.borrow().by_connection.values().filter_map(Backup::expiry).min()
     }
 
     fn tick(&mut self, cx: &mut Context) {
-        self.by_connection.retain(
-            |_, it| !matches!(it, Backup::Idle(_, since) if cx.now.since(*since) >= IDLE_NS),
-        );
+        self.0.borrow_mut().by_connection.retain(|_, it| it.expiry().is_none_or(|at| at > cx.now));
     }
 
-    fn expire(&mut self, cx: &mut Context) -> Nanos {
-        let mut earliest = Nanos::MAX;
-        self.by_connection.retain(|_, backup| match backup {
-            Backup::Flushing(ticket, _) | Backup::Reading(ticket, ..)
-                if ticket.deadline <= cx.now =>
-            {
-                let expired = ticket.expired(cx.now, Effect::None);
-                cx.end(ticket, expired);
-                false
-            }
-            Backup::Flushing(ticket, _) | Backup::Reading(ticket, ..) => {
-                earliest = earliest.min(ticket.deadline);
-                true
-            }
-            Backup::Idle(..) => true,
-        });
-        earliest
+    fn drop_cancelled(&mut self, _cx: &mut Context) {
+        let is_cancelled = |it: &Backup| matches!(it, Backup::Working(ticket) if !ticket.is_open());
+        self.0.borrow_mut().by_connection.retain(|_, backup| !is_cancelled(backup));
     }
 
-    fn job_done(&mut self, cx: &mut Context, done: Completion) {
-        let is_build = self.build.take_if(|job| *job == done.id).is_some();
-        let is_done =
-            |_: &u64, it: &mut Backup| matches!(it, Backup::Reading(_, job, _) if *job == done.id);
-        let Some((conn, Backup::Reading(ticket, _, source))) =
-            self.by_connection.extract_if(.., is_done).next()
-        else {
-            return;
-        };
-        if is_build {
-            let built = done.output.downcast::<Result<Box<dyn SnapshotSource>, ReadFault>>();
-            return match *built.expect("a snapshot") {
-                Ok(source) => self.begin(cx, &ticket, Some(source)),
-                Err(fault) => {
-                    cx.end(&ticket, ticket.refusal(ErrorCode::ReadError, fault.to_string()))
-                }
-            };
-        }
-
-        let piece = done.output.downcast::<io::Result<(Bytes, u32)>>().expect("a piece");
-        let response = match *piece {
-            Ok((piece, _)) => {
-                self.by_connection
-                    .extend(source.map(|source| (conn, Backup::Idle(source, cx.now))));
-                value(piece, cx.replica.machine().last_seq())
-            }
-            Err(error) => ticket.refusal(ErrorCode::ReadError, error.to_string()).into(),
-        };
-        cx.end(&ticket, response);
-    }
-
-    fn connection_closed(&mut self, cx: &mut Context, conn: u64) {
-        if let Some(Backup::Flushing(ticket, _) | Backup::Reading(ticket, ..)) =
-            self.by_connection.remove(&conn)
-        {
-            cx.admission.finish(&ticket);
-        }
+    fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
+        self.0.borrow_mut().by_connection.remove(&conn);
     }
 }

@@ -2,11 +2,12 @@
 
 use crate::replica::Phase;
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
-use crate::requests::admission::{BusyReason, Ticket, access};
+use crate::requests::admission::{BusyReason, access};
 use crate::requests::context::Context;
+use crate::requests::table::Slot;
 use crate::requests::{Requests, barrier};
+use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
-use beachdb_proto::{Refusal, Reply};
 
 /// Refuses a command unless this node leads, and can judge the rights of its sender.
 pub(super) fn check_leader(cx: &mut Context, requests: &Requests) -> Result<(), Refusal> {
@@ -27,7 +28,7 @@ pub(super) fn check_leader(cx: &mut Context, requests: &Requests) -> Result<(), 
 pub(super) fn check_admin_again(
     cx: &mut Context,
     requests: &Requests,
-    ticket: &Ticket,
+    ticket: &Slot,
 ) -> Result<(), Refusal> {
     check_forwarded_users(cx, requests)?;
     access::check_admin_again(cx, ticket)
@@ -43,10 +44,10 @@ fn check_forwarded_users(cx: &mut Context, requests: &Requests) -> Result<(), Re
 }
 
 /// The reply to a command that has succeeded without a log entry.
-pub(super) fn done(cx: &Context) -> Reply {
+pub(super) fn done(cx: &Context) -> Response {
     let index = cx.replica.machine().applied().0;
     let seq = cx.replica.machine().last_seq();
-    Reply::Done(Response::Written { index, first_seq: seq, last_seq: seq })
+    Response::Written { index, first_seq: seq, last_seq: seq }
 }
 
 /// The command has to wait for another one.

@@ -15,7 +15,6 @@ use crate::replica::disk::note::{self, Note};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, ReplicaId, SequenceNumber};
-use beachdb_env::Completion;
 use beachdb_proto::{Digest, Mark};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -92,7 +91,7 @@ impl Comparison {
             revision: newest.revision.0,
             sum: newest.sum,
         };
-        note::write_later::<Self, _>(&mut cx.replica, file);
+        note::write_later(&cx.replica, file);
     }
 
     /// Takes the digest in a pulse.
@@ -152,8 +151,4 @@ impl Comparison {
     }
 }
 
-impl Feature for Comparison {
-    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
-        note::report(done);
-    }
-}
+impl Feature for Comparison {}

@@ -26,7 +26,7 @@ use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{ClusterUid, Member, Nanos, NodeId};
-use beachdb_env::{Completion, IoResult};
+use beachdb_env::IoResult;
 use beachdb_proto::{Asker, Survey, SurveyReply};
 use serde::{Deserialize, Serialize};
 
@@ -162,7 +162,7 @@ impl Inquiry {
 
     fn forget(&mut self, cx: &mut Context, address: &str) {
         if self.old.absent.extract_if(.., |(_, at)| at == address).count() > 0 {
-            note::write_later::<Self, _>(&mut cx.replica, self.old.clone());
+            note::write_later(&cx.replica, self.old.clone());
         }
     }
 
@@ -217,9 +217,5 @@ impl Feature for Inquiry {
         } else {
             cx.replica.lifecycle_mut().end_inquiry(None);
         }
-    }
-
-    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
-        note::report(done);
     }
 }

@@ -26,26 +26,29 @@
 //!
 //! What it does not do: repair. A member whose copy is damaged gives it up (`beachd rejoin`).
 
+use super::backup::flushed;
 use super::commands;
 use super::split::refusal;
 use crate::identity;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
-use crate::replica::jobs::JobOwner;
-use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
+use crate::requests::table::State;
+use crate::requests::tasks::{self, with};
 use beachdb_base::{LogIndex, Nanos};
-use beachdb_engine::checkpoint::{
-    Checkpoint, CheckpointError, CheckpointStep, CheckpointWork, Origin,
-};
+use beachdb_engine::checkpoint::{Checkpoint, CheckpointError, CheckpointStep, Origin};
 use beachdb_engine::{Scrub, ScrubReport};
-use beachdb_env::{Completion, JobId, Lane, RESERVE_FILE_NAME};
+use beachdb_env::{Lane, RESERVE_FILE_NAME};
 use beachdb_proto as proto;
 use beachdb_proto::Refusal;
+use beachdb_proto::Reply;
 use beachdb_proto::{ErrorCode, Response};
 use serde::Serialize;
+use std::cell::RefCell;
 use std::path::{Component, Path, PathBuf};
+use std::rc::Rc;
 
 /// When an operator should retry while another checkpoint or check runs.
 const RETRY_MS: u32 = 1_000;
@@ -88,58 +91,29 @@ pub struct VerifyStatus {
     pub report: ScrubReport,
 }
 
-/// The checkpoint and the check that run, and the last ones for STATUS.
+/// The last checkpoint and the last check, for STATUS. Their tasks update them.
 #[derive(Default)]
 pub(crate) struct Maintenance {
-    checkpoint: Option<Checkpointing>,
-    verify: Option<Verifying>,
-    last_checkpoint: Option<CheckpointStatus>,
-    last_verify: Option<VerifyStatus>,
+    checkpoint: Option<Rc<RefCell<CheckpointStatus>>>,
+    verify: Option<Rc<RefCell<VerifyStatus>>>,
 }
 
-struct Checkpointing {
-    ticket: Ticket,
-    dir: PathBuf,
-    began: Nanos,
-    stage: Stage,
-}
-
-enum Stage {
-    /// Until everything up to this entry is durable.
-    Flushing(LogIndex),
-    Copying(JobId),
-}
-
-struct Verifying {
-    began: Nanos,
-    rate: Option<u64>,
-    next: Next,
-}
-
-enum Next {
-    Step(JobId),
-    /// The check pauses until this time, to keep to its rate.
-    Pause(Nanos, Box<Scrub>),
-}
-
-/// The output of one step of a check.
-struct Scrubbed {
-    scrub: Box<Scrub>,
-    /// `None`: it was the last one.
-    rest_ns: Option<u64>,
+/// Whether a task still holds this status.
+fn is_running<T>(status: &Rc<T>) -> bool {
+    Rc::strong_count(status) > 1
 }
 
 impl Maintenance {
-    pub const fn is_checkpointing(&self) -> bool {
-        self.checkpoint.is_some()
+    pub fn is_checkpointing(&self) -> bool {
+        self.checkpoint.as_ref().is_some_and(is_running)
     }
 
     pub fn checkpoint_status(&self) -> Option<CheckpointStatus> {
-        self.last_checkpoint.clone()
+        Some(self.checkpoint.as_ref()?.borrow().clone())
     }
 
     pub fn verify_status(&self) -> Option<VerifyStatus> {
-        self.last_verify.clone()
+        Some(self.verify.as_ref()?.borrow().clone())
     }
 
     /// ADMIN checkpoint arrived.
@@ -151,8 +125,8 @@ impl Maintenance {
     ) -> Result<(), Refusal> {
         let not_applied = proto::Effect::NotApplied;
         let dir = target(dir, cx.replica.config().root()).map_err(refusal)?;
-        if let Some(other) = &self.checkpoint {
-            let message = format!("another checkpoint is in progress: {}", other.dir.display());
+        if let Some(other) = self.checkpoint.as_ref().filter(|it| is_running(it)) {
+            let message = format!("another checkpoint is in progress: {}", other.borrow().dir);
             return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
         }
         // Use the members at the applied entry, because a node that was just added may have flushed
@@ -162,12 +136,12 @@ impl Maintenance {
             let why = "this node is not a member of a cluster yet: there is nothing to copy";
             return Err(refusal(why));
         }
-        let ticket = cx.admission.admit(cx.now, arrival)?;
+        let ticket = cx.admit(arrival)?;
         cx.replica.machine_mut().freeze();
         let through = cx.replica.machine().applied().0;
         let by = cx.logged_name(ticket.caller());
         log::info!("checkpoint: begins dir={dir:?} through={through} by={by:?}");
-        self.last_checkpoint = Some(CheckpointStatus {
+        let status = Rc::new(RefCell::new(CheckpointStatus {
             dir: dir.display().to_string(),
             state: "flushing",
             error: None,
@@ -176,103 +150,18 @@ impl Maintenance {
             done_bytes: 0,
             bytes: 0,
             ms: 0,
+        }));
+        self.checkpoint = Some(Rc::clone(&status));
+
+        ticket.set_state(State::Started);
+        let late = "the deadline passed, but the checkpoint continues; STATUS reports its progress";
+        ticket.late_message.set(Some(late.into()));
+        let began = cx.now;
+        tasks::serve(cx, ticket, async move |_| {
+            let made = make_checkpoint(&dir, through, began, &status).await;
+            report_checkpoint(&dir, made, began, &mut status.borrow_mut())
         });
-        let stage = Stage::Flushing(through);
-        self.checkpoint = Some(Checkpointing { ticket, dir, began: cx.now, stage });
-        self.advance(cx);
         Ok(())
-    }
-
-    /// Continues a paused check, or a checkpoint that waits for its flush. Called every tick and
-    /// after every flush.
-    pub fn advance(&mut self, cx: &mut Context) {
-        if let Some(Verifying { next: Next::Pause(until, _), .. }) = &self.verify
-            && *until <= cx.now
-        {
-            self.continue_verify(cx);
-        }
-        let Some(checkpointing) = &self.checkpoint else { return };
-        let Stage::Flushing(through) = checkpointing.stage else { return };
-        if cx.replica.phase() != Phase::Running {
-            let message = "the server is shutting down".to_owned();
-            return self.checkpoint_failed(cx, ErrorCode::ShuttingDown, message);
-        }
-        if cx.replica.machine().durable_applied().0 >= through {
-            return self.start_copying(cx);
-        }
-        if let Some(reason) = cx.replica.machine().read_only_reason() {
-            let message = format!("the data in memory cannot be flushed: {reason}");
-            self.checkpoint_failed(cx, ErrorCode::NoSpace, message);
-        }
-    }
-
-    fn start_copying(&mut self, cx: &mut Context) {
-        let dir = self.checkpoint.as_ref().map(|c| c.dir.clone()).unwrap_or_default();
-        let members = cx.replica.durable_membership().filter(|(_, members)| !members.is_empty());
-        let origin = members.map(|members| Origin {
-            cluster_id: cx.replica.identity().cluster_id.clone(),
-            cluster: cx.replica.cluster_uid(),
-            replica: cx.replica.id(),
-            members: members.clone(),
-        });
-        match origin.and_then(|origin| cx.replica.machine_mut().checkpoint(dir, origin)) {
-            Some(work) => self.submit_checkpoint(cx, Box::new(work)),
-            None => {
-                let message = "this node has no files to copy".to_owned();
-                self.checkpoint_failed(cx, ErrorCode::BadRequest, message);
-            }
-        }
-    }
-
-    fn submit_checkpoint(&mut self, cx: &mut Context, work: Box<CheckpointWork>) {
-        let (done, bytes) = work.progress();
-        let step = move || work.step();
-        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Checkpoint, step);
-        let Some(checkpointing) = &mut self.checkpoint else { return };
-        checkpointing.stage = Stage::Copying(job);
-        let ms = cx.now.since(checkpointing.began) / 1_000_000;
-        if let Some(status) = &mut self.last_checkpoint {
-            status.state = "copying";
-            status.done_bytes = done;
-            status.bytes = bytes;
-            status.ms = ms;
-        }
-    }
-
-    fn checkpoint_failed(&mut self, cx: &mut Context, code: ErrorCode, message: String) {
-        let Some(Checkpointing { ticket, dir, began, .. }) = self.checkpoint.take() else {
-            return;
-        };
-        log::warn!("checkpoint: failed dir={dir:?} reason={message:?}");
-        if let Some(status) = &mut self.last_checkpoint {
-            status.state = "failed";
-            status.ms = cx.now.since(began) / 1_000_000;
-            status.error = Some(message.clone());
-        }
-        let response = ticket.refusal(code, message);
-        cx.end(&ticket, response);
-    }
-
-    fn checkpoint_done(&mut self, cx: &mut Context, done: &Checkpoint) {
-        let Some(Checkpointing { ticket, began, .. }) = self.checkpoint.take() else {
-            return;
-        };
-        let Checkpoint { dir, description, linked, copied_bytes } = done;
-        let index = description.applied.0;
-        let seq = description.last_seq;
-        log::info!(
-            "checkpoint: done dir={dir:?} entry={index} linked={linked} copied_bytes={copied_bytes}"
-        );
-        if let Some(status) = &mut self.last_checkpoint {
-            status.state = "done";
-            status.ms = cx.now.since(began) / 1_000_000;
-            status.done_bytes = description.bytes;
-            status.bytes = description.bytes;
-            status.applied = Some(index.0);
-            status.last_seq = Some(seq.0);
-        }
-        let response = Response::Written { index, first_seq: seq, last_seq: seq };
-        cx.end(&ticket, response);
     }
 
     /// ADMIN compact arrived.
@@ -282,7 +171,7 @@ impl Maintenance {
             if start.is_empty() && end.is_empty() {
                 cx.replica.purge_log(cx.now, &mut cx.out);
             }
-            commands::done(cx)
+            Reply::Done(commands::done(cx))
         } else {
             refusal("this node has no files to compact").into()
         };
@@ -298,7 +187,7 @@ impl Maintenance {
         rate: u64,
     ) -> Result<(), Refusal> {
         let not_applied = proto::Effect::NotApplied;
-        if self.verify.is_some() {
+        if self.verify.as_ref().is_some_and(is_running) {
             let message = "a check of all files is already running; STATUS reports its progress";
             return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
         }
@@ -309,27 +198,119 @@ impl Maintenance {
         let rate = (rate > 0).then_some(rate);
         log::info!("verify: begins bytes={}", scrub.report().total_bytes);
         let report = scrub.report().clone();
-        self.last_verify = Some(VerifyStatus { done: false, rate, ms: 0, report });
-        let next = Next::Pause(cx.now, Box::new(scrub));
-        self.verify = Some(Verifying { began: cx.now, rate, next });
-        self.continue_verify(cx);
+        let status = Rc::new(RefCell::new(VerifyStatus { done: false, rate, ms: 0, report }));
+        self.verify = Some(Rc::clone(&status));
+        tasks::spawn(cx, check_files(Box::new(scrub), status));
         cx.reply_unadmitted(arrival, commands::done(cx));
         Ok(())
     }
+}
 
-    fn continue_verify(&mut self, cx: &mut Context) {
-        if cx.replica.phase() != Phase::Running {
-            self.verify = None;
-            return;
-        }
-        let Some(verifying) = self.verify.take() else { return };
-        let Verifying { began, rate, next: Next::Pause(_, mut scrub) } = verifying else { return };
-        let step = move || {
-            let rest_ns = scrub.step_at(rate);
-            Scrubbed { scrub, rest_ns }
+impl Feature for Maintenance {}
+
+fn is_stopping(cx: &Context) -> bool {
+    cx.replica.phase() != Phase::Running
+}
+
+fn ms_since(began: Nanos) -> u64 {
+    with(|cx| cx.now.since(began)) / 1_000_000
+}
+
+/// Waits until everything up to the entry `through` is durable, and copies it.
+async fn make_checkpoint(
+    dir: &Path,
+    through: LogIndex,
+    began: Nanos,
+    status: &RefCell<CheckpointStatus>,
+) -> Result<Checkpoint, (ErrorCode, String)> {
+    let shutting_down = || (ErrorCode::ShuttingDown, "the server is shutting down".to_owned());
+    let flush = tasks::until(|cx| match is_stopping(cx) {
+        true => Some(Err(shutting_down())),
+        false => Some(flushed(cx, through)?.map_err(|why| (ErrorCode::NoSpace, why))),
+    });
+    flush.await?;
+
+    let work = with(|cx| {
+        let members = cx.replica.durable_membership().filter(|(_, all)| !all.is_empty())?.clone();
+        let origin = Origin {
+            cluster_id: cx.replica.identity().cluster_id.clone(),
+            cluster: cx.replica.cluster_uid(),
+            replica: cx.replica.id(),
+            members,
         };
-        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, step);
-        self.verify = Some(Verifying { began, rate, next: Next::Step(job) });
+        cx.replica.machine_mut().checkpoint(dir.to_owned(), origin)
+    });
+    let no_files = || (ErrorCode::BadRequest, "this node has no files to copy".to_owned());
+    let mut work = Box::new(work.ok_or_else(no_files)?);
+
+    loop {
+        {
+            let status = &mut *status.borrow_mut();
+            status.state = "copying";
+            (status.done_bytes, status.bytes) = work.progress();
+            status.ms = ms_since(began);
+        }
+        work = match tasks::job(Lane::Checkpoint, move || work.step()).await {
+            CheckpointStep::More(_) if with(|cx| is_stopping(cx)) => return Err(shutting_down()),
+            CheckpointStep::More(work) => work,
+            CheckpointStep::Done(made) => return Ok(*made),
+            CheckpointStep::Failed(error) => return Err((code_of(&error), error.to_string())),
+        };
+    }
+}
+
+/// Reports the end of a checkpoint to the log and to STATUS. Returns the reply.
+fn report_checkpoint(
+    dir: &Path,
+    made: Result<Checkpoint, (ErrorCode, String)>,
+    began: Nanos,
+    status: &mut CheckpointStatus,
+) -> Result<Response, Refusal> {
+    status.ms = ms_since(began);
+    let Checkpoint { dir, description, linked, copied_bytes } =
+        made.map_err(|(code, message)| {
+            log::warn!("checkpoint: failed dir={dir:?} reason={message:?}");
+            status.state = "failed";
+            status.error = Some(message.clone());
+            Refusal::new(code, proto::Effect::NotApplied, message)
+        })?;
+
+    let index = description.applied.0;
+    let seq = description.last_seq;
+    log::info!(
+        "checkpoint: done dir={dir:?} entry={index} linked={linked} copied_bytes={copied_bytes}"
+    );
+    status.state = "done";
+    status.done_bytes = description.bytes;
+    status.bytes = description.bytes;
+    status.applied = Some(index.0);
+    status.last_seq = Some(seq.0);
+    Ok(Response::Written { index, first_seq: seq, last_seq: seq })
+}
+
+/// Checks all files in steps, with the pauses that its rate needs.
+async fn check_files(mut scrub: Box<Scrub>, status: Rc<RefCell<VerifyStatus>>) {
+    let began = with(|cx| cx.now);
+    let rate = status.borrow().rate;
+    while !with(|cx| is_stopping(cx)) {
+        let rest_ns;
+        (rest_ns, scrub) =
+            tasks::job(Lane::Maintenance, move || (scrub.step_at(rate), scrub)).await;
+        let (report, ms) = (scrub.report(), ms_since(began));
+        status.replace(VerifyStatus { done: rest_ns.is_none(), rate, ms, report: report.clone() });
+
+        match (rest_ns, report.damaged) {
+            (Some(ns), _) => tasks::sleep_until(with(|cx| cx.now.plus(ns))).await,
+            (None, 0) => {
+                log::info!("verify: no damage bytes={} ms={ms}", report.bytes);
+                return with(|cx| cx.replica.read_faults_mut().all_sound_since(began));
+            }
+            (None, n) => {
+                return log::error!(
+                    "verify: files are damaged or cannot be read, STATUS lists them files={n} ms={ms}"
+                );
+            }
+        }
     }
 }
 
@@ -359,93 +340,6 @@ fn code_of(error: &CheckpointError) -> ErrorCode {
     match error {
         CheckpointError::Engine(_) if !error.is_disk_full() => ErrorCode::Internal,
         _ => ErrorCode::BadRequest,
-    }
-}
-
-impl Feature for Maintenance {
-    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
-        match &self.verify.as_ref()?.next {
-            Next::Step(_) => None,
-            Next::Pause(until, _) => Some(*until),
-        }
-    }
-
-    fn tick(&mut self, cx: &mut Context) {
-        self.advance(cx);
-    }
-
-    /// Answers an operator whose deadline passed during a checkpoint, which continues. Returns the
-    /// deadline of an operator who still waits.
-    fn expire(&mut self, cx: &mut Context) -> Nanos {
-        let Some(Checkpointing { ticket, .. }) = &self.checkpoint else {
-            return Nanos::MAX;
-        };
-        if !cx.admission.is_open(ticket) {
-            return Nanos::MAX;
-        }
-        if ticket.deadline > cx.now {
-            return ticket.deadline;
-        }
-        let message =
-            "the deadline passed, but the checkpoint continues; STATUS reports its progress";
-        let response = Refusal::new(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message);
-        let ticket = ticket.clone();
-        cx.reply(&ticket, response);
-        Nanos::MAX
-    }
-
-    /// Takes the completion of a step.
-    fn job_done(&mut self, cx: &mut Context, done: Completion) {
-        if let Some(Checkpointing { stage: Stage::Copying(job), .. }) = &self.checkpoint
-            && *job == done.id
-        {
-            let step = done.output.downcast::<CheckpointStep>().expect("a checkpoint's step");
-            match *step {
-                CheckpointStep::More(work) if cx.replica.phase() == Phase::Running => {
-                    self.submit_checkpoint(cx, work);
-                }
-                CheckpointStep::More(_) => {
-                    let message = "the server is shutting down".to_owned();
-                    self.checkpoint_failed(cx, ErrorCode::ShuttingDown, message);
-                }
-                CheckpointStep::Done(made) => self.checkpoint_done(cx, &made),
-                CheckpointStep::Failed(error) => {
-                    let code = code_of(&error);
-                    self.checkpoint_failed(cx, code, error.to_string());
-                }
-            }
-            return;
-        }
-        if let Some(Verifying { next: Next::Step(job), began, rate }) = &self.verify
-            && *job == done.id
-        {
-            let began = *began;
-            let rate = *rate;
-            let scrubbed = done.output.downcast::<Scrubbed>().expect("a check's step");
-            let Scrubbed { scrub, rest_ns } = *scrubbed;
-            let report = scrub.report().clone();
-            let ms = cx.now.since(began) / 1_000_000;
-            if let Some(rest_ns) = rest_ns {
-                let next = Next::Pause(cx.now.plus(rest_ns), scrub);
-                self.verify = Some(Verifying { began, rate, next });
-                if rest_ns == 0 {
-                    self.continue_verify(cx);
-                }
-            } else {
-                match report.damaged {
-                    0 => {
-                        log::info!("verify: no damage bytes={} ms={ms}", report.bytes);
-                        cx.replica.read_faults_mut().all_sound_since(began);
-                    }
-                    n => log::error!(
-                        "verify: files are damaged or cannot be read, STATUS lists them files={n} ms={ms}"
-                    ),
-                }
-                self.verify = None;
-            }
-            let done = rest_ns.is_none();
-            self.last_verify = Some(VerifyStatus { done, rate, ms, report });
-        }
     }
 }
 

@@ -5,7 +5,6 @@ use crate::Admin;
 use crate::PeerFacts;
 use crate::identity::Claim;
 use crate::replica::apply::Applied;
-use crate::replica::jobs::JobOwner;
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
@@ -17,7 +16,6 @@ use beachdb_base::access::{AccessEntry, AccessError, Secret};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::query::Query;
 use beachdb_base::region::{KeysChange, Region};
-use beachdb_env::Completion;
 use beachdb_proto::Refusal;
 use beachdb_proto::{AdminRequest, RegionRequest};
 use beachdb_raft::Change;
@@ -216,12 +214,11 @@ impl Cluster {
         requests.writes_mut().admit_own(cx, arrival, &WriteBatch::keys(&change))
     }
 
-    /// Continues the formation, splits, backups, and changes of members that wait.
+    /// Continues the formation, splits, and changes of members that wait.
     pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests) {
         self.splits.end_turn(cx, requests, &self.maintenance);
         self.formation.end_turn(cx, requests);
         self.members.end_turn(cx, requests);
-        self.backups.end_turn(cx);
         self.removals.follow_members(cx);
         self.comparison.end_turn(cx);
         self.record.end_turn(cx);

@@ -4,28 +4,29 @@
 //! are read in [`Lane::Maintenance`], so that they delay no other read.
 
 use super::backup::value;
-use crate::replica::jobs::JobOwner;
 use crate::replica::machine::ReadFault;
 use crate::requests::Requests;
-use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::reads::pager::Pager;
-use beachdb_base::Nanos;
+use crate::requests::tasks::{self, with};
 use beachdb_base::query::Query;
 use beachdb_base::usage::UsageCursor;
-use beachdb_env::{Completion, JobId, Lane};
+use beachdb_base::usage::UsagePage;
+use beachdb_env::Lane;
 use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 const MAX_JOBS: usize = 2;
 const RETRY_MS: u32 = 20;
 
-/// The pages that are being read. A page whose deadline has passed has no ticket.
 #[derive(Default)]
 pub(crate) struct Queries {
-    pages: BTreeMap<JobId, Option<Ticket>>,
+    /// The task of each page that is being read holds a reference.
+    pages: Rc<()>,
 }
 
 impl Queries {
@@ -55,11 +56,11 @@ impl Queries {
         mut from: UsageCursor,
         end: &[u8],
     ) -> Result<(), Refusal> {
-        if self.pages.len() == MAX_JOBS {
+        if Rc::strong_count(&self.pages) > MAX_JOBS {
             let message = "this node is measuring keys for other clients; retry";
             return Err(cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message));
         }
-        let ticket = cx.admission.admit(cx.now, arrival)?;
+        let ticket = cx.admit(arrival)?;
 
         // A page stays on one side of the reserved keys.
         let mut pager = Pager::of_range(&from.key, (!end.is_empty()).then_some(end), false);
@@ -71,13 +72,19 @@ impl Queries {
         pager.advance(None);
         let next_part = pager.resume_key().map(|key| UsageCursor { key, below: None });
 
-        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, move || {
-            read().map(|mut page| {
-                page.next = page.next.or(next_part);
-                page.encode()
-            })
+        let read = move || {
+            let page = read()?;
+            Ok::<_, ReadFault>(UsagePage { next: page.next.or(next_part), ..page }.encode())
+        };
+
+        let place = Rc::clone(&self.pages);
+        tasks::serve(cx, ticket, async move |ticket| {
+            let page = tasks::job(Lane::Maintenance, read).await;
+            drop(place);
+            let page =
+                page.map_err(|fault| ticket.refusal(ErrorCode::ReadError, fault.to_string()))?;
+            Ok(value(page.into(), with(|cx| cx.replica.machine().last_seq())))
         });
-        self.pages.insert(job, Some(ticket));
         Ok(())
     }
 }
@@ -98,22 +105,4 @@ fn written<'a>(cx: &'a Context, requests: &Requests, arrival: &Arrival) -> BTree
     by_name
 }
 
-impl Feature for Queries {
-    fn expire(&mut self, cx: &mut Context) -> Nanos {
-        for waiting in self.pages.values_mut() {
-            if let Some(ticket) = waiting.take_if(|ticket| ticket.deadline <= cx.now) {
-                cx.end_expired(&ticket);
-            }
-        }
-        self.pages.values().flatten().map(|ticket| ticket.deadline).fold(Nanos::MAX, Nanos::min)
-    }
-
-    fn job_done(&mut self, cx: &mut Context, done: Completion) {
-        let Some(Some(ticket)) = self.pages.remove(&done.id) else { return };
-        let reply = match *done.output.downcast::<Result<Vec<u8>, ReadFault>>().expect("a page") {
-            Ok(page) => value(page.into(), cx.replica.machine().last_seq()),
-            Err(fault) => ticket.refusal(ErrorCode::ReadError, fault.to_string()).into(),
-        };
-        cx.end(&ticket, reply);
-    }
-}
+impl Feature for Queries {}

@@ -8,24 +8,27 @@
 use super::commands::{self, busy};
 use super::split::refusal;
 use crate::replica::disk::region_dirs::{self, HomeError};
-use crate::replica::jobs::JobOwner;
-use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
+use crate::requests::table::State;
+use crate::requests::tasks::{self, with};
 use crate::{Action, FatalError, Identity};
 use beachdb_base::RegionId;
 use beachdb_base::hash::key_hash;
-use beachdb_env::{Completion, Lane};
+use beachdb_env::Lane;
+use beachdb_proto::ErrorCode;
 use beachdb_proto::Refusal;
+use std::cell::Cell;
+use std::rc::Rc;
 
 /// The output of a job: what the driver has to do next.
 type Hosted = Result<Option<Action>, HomeError>;
 
-/// The operator who waits until a replica is created or removed.
+/// Whether a replica is being created or removed.
 #[derive(Debug, Default)]
 pub(crate) struct Hosting {
-    /// It is set exactly while the job runs.
-    waiting: Option<Ticket>,
+    is_busy: Rc<Cell<bool>>,
 }
 
 impl Hosting {
@@ -120,31 +123,33 @@ impl Hosting {
         arrival: &Arrival,
         job: impl FnOnce() -> Hosted + Send + 'static,
     ) -> Result<(), Refusal> {
-        if self.waiting.is_some() {
+        if self.is_busy.get() {
             return Err(busy(cx, "this node is creating or removing another replica"));
         }
-        self.waiting = Some(cx.admission.admit(cx.now, arrival)?);
-        cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, job);
+        let ticket = cx.admit(arrival)?;
+        ticket.set_state(State::Started);
+        self.is_busy.set(true);
+
+        let is_busy = Rc::clone(&self.is_busy);
+        tasks::serve(cx, ticket, async move |ticket| {
+            let hosted = tasks::job(Lane::Maintenance, job).await;
+            is_busy.set(false);
+            with(|cx| match hosted {
+                Ok(next) => {
+                    cx.out.extend(next);
+                    Ok(commands::done(cx))
+                }
+                Err(error) if error.is_fatal() => {
+                    let unknown = ticket.refusal(ErrorCode::Internal, error.to_string());
+                    cx.fail(FatalError::new("the directory of a region", error));
+                    Err(unknown)
+                }
+                Err(error @ HomeError::Locked { .. }) => Err(busy(cx, &error.to_string())),
+                Err(error) => Err(refusal(error.to_string())),
+            })
+        });
         Ok(())
     }
 }
 
-impl Feature for Hosting {
-    /// Takes the completion of *host* or *drop*.
-    fn job_done(&mut self, cx: &mut Context, done: Completion) {
-        let ticket: Ticket = self.waiting.take().expect("an operator waits for the job");
-        let answer = match *done.output.downcast::<Hosted>().expect("the output of hosting") {
-            Ok(next) => {
-                cx.out.extend(next);
-                commands::done(cx)
-            }
-            Err(error) if error.is_fatal() => {
-                cx.fail(FatalError::new("the directory of a region", error));
-                return;
-            }
-            Err(error @ HomeError::Locked { .. }) => busy(cx, &error.to_string()).into(),
-            Err(error) => refusal(error.to_string()).into(),
-        };
-        cx.end(&ticket, answer);
-    }
-}
+impl Feature for Hosting {}

@@ -21,7 +21,6 @@ use crate::replica::rows::Outcome;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
-use beachdb_env::Completion;
 use beachdb_proto::Notice;
 use beachdb_raft::Raft;
 use former_members::FormerMembers;
@@ -68,7 +67,7 @@ impl Removals {
     /// Records the applied changes of the members, even as part of a snapshot.
     pub fn follow_members(&mut self, cx: &mut Context) {
         if let Some(record) = cx.replica.follow_voters() {
-            note::write_later::<Self, _>(&mut cx.replica, record);
+            note::write_later(&cx.replica, record);
         }
 
         let Some(applied) = cx.replica.rows().members() else { return };
@@ -76,7 +75,7 @@ impl Removals {
             return;
         }
 
-        note::write_later::<Self, _>(&mut cx.replica, self.former.to_file());
+        note::write_later(&cx.replica, self.former.to_file());
     }
 
     /// The notice for a replica of this cluster, unless it may be a member.
@@ -229,10 +228,6 @@ impl Feature for Removals {
             let removal = Removal { at: cx.replica.membership_index(), members: None };
             cx.replica.lifecycle_mut().removed(removal);
         }
-    }
-
-    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
-        note::report(done);
     }
 
     fn applied(&mut self, cx: &mut Context, entry: &Applied) {

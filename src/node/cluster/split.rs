@@ -27,12 +27,13 @@ use super::maintenance::Maintenance;
 use crate::identity::is_cluster_id;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;
-use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
 use crate::requests::Requests;
-use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
+use crate::requests::table::Ticket;
+use crate::requests::tasks::Promise;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
@@ -41,7 +42,7 @@ use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, RegionId, SequenceNumber,
     Term,
 };
-use beachdb_env::{Completion, IoResult, JobId, Lane};
+use beachdb_env::{IoResult, Lane};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
 use beachdb_proto::{Refusal, Reply};
 use beachdb_raft as raft;
@@ -67,11 +68,11 @@ struct SplitRequest {
 
 #[derive(Debug)]
 enum Stage {
-    Probing(JobId),
+    Probing(Promise<IoResult<()>>),
     /// The search continues before this key. An empty one is after all keys.
     Searching(Vec<u8>),
     /// A job reads the slice before this key.
-    Reading(JobId, Vec<u8>),
+    Reading(Promise<Result<VersionedSlice, ReadFault>>, Vec<u8>),
     /// Until everything up to this entry is durable.
     Flushing(LogIndex),
     /// Until this entry is applied. New writes are held.
@@ -89,6 +90,28 @@ impl SplitRequest {
                 self.ticket.deadline
             }
         }
+    }
+
+    /// Takes the result of the probe, or of a job of the search, if that is done.
+    fn take_result(&mut self, cx: &mut Context) -> Result<(), Refusal> {
+        let resume = match &self.stage {
+            Stage::Probing(job) if let Some(probed) = job.take() => {
+                probed.map_err(|error| {
+                    refusal(format!(
+                        "node {} cannot link its tables into the directory of a new region \
+                         ({error}); engine/ and regions/ must be on one file system with free space",
+                        cx.replica.identity().node_id
+                    ))
+                })?;
+                // Without a history there has been no transaction.
+                let searches = self.leads.is_some() && cx.replica.rows().floor().is_some();
+                searches.then(|| cx.replica.rows().regions().range().end.clone())
+            }
+            Stage::Reading(job, _) if let Some(slice) = job.take() => self.searched(slice)?,
+            _ => return Ok(()),
+        };
+        self.advance(cx.replica.machine_mut(), resume);
+        Ok(())
     }
 
     /// Takes a slice of the search. Returns the end of the next one, if the search continues.
@@ -173,7 +196,7 @@ impl Splits {
             let next = (highest.unwrap_or(RegionId::FIRST).next(), NodeId::ZERO);
             describe(cx, key, child.unwrap_or(next))?;
         }
-        let ticket = cx.admission.admit(cx.now, arrival)?;
+        let ticket = cx.admit(arrival)?;
         let leads = leads.then(|| (cx.replica.raft().term(), cx.replica.machine_mut().snapshot()));
         cx.replica.apply.split.watch(Some(key.to_vec()));
         let disk = cx.replica.env().disk.clone();
@@ -181,7 +204,7 @@ impl Splits {
         let root = cx.replica.config().root().to_path_buf();
         let dir = cx.replica.config().dir.clone();
         let probe = move || probe_links(&*disk, &root, &dir, own);
-        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, probe);
+        let job = Promise::spawn(cx, Lane::Maintenance, probe);
         let stage = Stage::Probing(job);
         let key = key.to_vec();
         let slice_keys = MAX_SCAN_ENTRIES;
@@ -229,11 +252,14 @@ impl Splits {
         let still_leads = |(term, _)| cx.replica.leads() && cx.replica.raft().term() == term;
         if cx.replica.phase() != Phase::Running {
             return Err(cx.refuse_stopping(Opcode::Admin));
-        } else if split.ticket.deadline <= cx.now || !cx.admission.is_open(&split.ticket) {
-            return Err(split.ticket.expired(cx.now, Effect::NotApplied));
         } else if !split.leads.is_none_or(still_leads) {
             return Err(cx.no_leader(Opcode::Admin));
+        } else if cx.expires(&split.ticket) || !split.ticket.is_open() {
+            self.take_split(cx);
+            return Ok(None);
         }
+
+        split.take_result(cx)?;
         match (&split.stage, split.leads, split.child) {
             (Stage::Searching(end), Some((_, at)), _) => {
                 let range = SliceRange {
@@ -248,7 +274,7 @@ impl Splits {
                 };
                 let slice = match cx.replica.machine().scan_versioned(&range) {
                     Ok(Lookup::Disk(read)) => {
-                        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Read, read);
+                        let job = Promise::spawn(cx, Lane::Read, read);
                         split.stage = Stage::Reading(job, end.clone());
                         return Ok(None);
                     }
@@ -304,7 +330,7 @@ impl Splits {
 
     fn end_split(&mut self, cx: &mut Context, answer: impl Into<Reply>) {
         if let Some(ticket) = self.take_split(cx) {
-            cx.end(&ticket, answer);
+            cx.finish(&ticket, answer);
         }
     }
 
@@ -321,34 +347,6 @@ impl Splits {
 impl Feature for Splits {
     fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         self.request.as_ref().map(|split| split.next_wakeup(cx.replica.machine().applied().0))
-    }
-
-    /// Takes the completion of the probe, or of a step of the search.
-    fn job_done(&mut self, cx: &mut Context, done: Completion) {
-        let Some(split) = &mut self.request else { return };
-        let resume = match split.stage {
-            Stage::Probing(job) if job == done.id => {
-                let probed = done.output.downcast::<IoResult<()>>().expect("a probe's output");
-                // Without a history there has been no transaction.
-                let searches = split.leads.is_some() && cx.replica.rows().floor().is_some();
-                let end = &cx.replica.rows().regions().range().end;
-                probed.map(|()| searches.then(|| end.clone())).map_err(|error| {
-                    refusal(format!(
-                        "node {} cannot link its tables into the directory of a new region ({error}); engine/ and regions/ must be on one \
-                         file system with free space",
-                        cx.replica.identity().node_id
-                    ))
-                })
-            }
-            Stage::Reading(job, _) if job == done.id => {
-                split.searched(*done.output.downcast().expect("a search's output"))
-            }
-            _ => return,
-        };
-        match resume {
-            Ok(resume) => split.advance(cx.replica.machine_mut(), resume),
-            Err(refused) => self.end_split(cx, refused),
-        }
     }
 }
 

@@ -5,34 +5,51 @@
 
 use crate::IdentityError;
 use crate::identity::{IdentityFile, NAME};
-use crate::replica::jobs::JobOwner;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
+use crate::requests::tasks::{self, with};
 use beachdb_base::Nanos;
-use beachdb_env::{Completion, Disk, Lane};
+use beachdb_env::{Disk, Lane};
+use std::cell::Cell;
 use std::path::Path;
+use std::rc::Rc;
 
 /// The pause after a failed write.
 const RETRY_NS: u64 = 5_000_000_000;
 
-/// The next attempt after a failure.
 #[derive(Debug, Default)]
 pub(crate) struct StateRecord {
-    retry_at: Option<Nanos>,
+    /// The next attempt after a failure.
+    retry_at: Rc<Cell<Option<Nanos>>>,
 }
 
 impl StateRecord {
     /// Starts a write if one is due. The lane runs its jobs in order.
     pub fn end_turn(&mut self, cx: &mut Context) {
-        let is_retry = self.retry_at.take_if(|at| *at <= cx.now).is_some();
+        let is_retry = self.retry_at.get().is_some_and(|at| at <= cx.now);
         if !cx.replica.lifecycle_mut().take_change() && !is_retry {
             return;
         }
         let file = cx.replica.lifecycle().record(cx.replica.identity().clone());
         let disk = cx.replica.env().disk.clone();
         let dir = cx.replica.config().dir.clone();
-        let job = move || write(&*disk, &dir, &file);
-        cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, job);
+
+        self.retry_at.set(None);
+        let retry_at = Rc::clone(&self.retry_at);
+        tasks::spawn(cx, async move {
+            let written = tasks::job(Lane::Maintenance, move || write(&*disk, &dir, &file)).await;
+            with(|cx| match written {
+                Err(error) => {
+                    log::error!(
+                        "cluster: cannot record the state of this node, trying again error={:?}",
+                        error.to_string()
+                    );
+                    retry_at.set(Some(cx.now.plus(RETRY_NS)));
+                }
+                Ok(()) if cx.replica.lifecycle().awaits_inquiry() => cx.replica.state_recorded(),
+                Ok(()) => {}
+            });
+        });
     }
 }
 
@@ -51,19 +68,6 @@ fn write(disk: &dyn Disk, dir: &Path, file: &IdentityFile) -> Result<(), Identit
 
 impl Feature for StateRecord {
     fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        if cx.replica.lifecycle().has_changed() { Some(Nanos::ZERO) } else { self.retry_at }
-    }
-
-    fn job_done(&mut self, cx: &mut Context, done: Completion) {
-        let written = done.output.downcast::<Result<(), IdentityError>>();
-        if let Err(error) = *written.expect("the job's output") {
-            log::error!(
-                "cluster: cannot record the state of this node, trying again error={:?}",
-                error.to_string()
-            );
-            self.retry_at = Some(cx.now.plus(RETRY_NS));
-        } else if cx.replica.lifecycle().awaits_inquiry() {
-            cx.replica.state_recorded();
-        }
+        if cx.replica.lifecycle().has_changed() { Some(Nanos::ZERO) } else { self.retry_at.get() }
     }
 }

@@ -11,7 +11,6 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::NodeId;
 use beachdb_base::limits::MAX_MEMBERS;
-use beachdb_env::Completion;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -51,17 +50,13 @@ impl MixedTokens {
 
     fn record(&mut self, replica: &mut Replica) {
         if self.is_unrecorded && !replica.is_blank() && !replica.is_stopping() {
-            note::write_later::<Self, _>(replica, self.clone());
+            note::write_later(replica, self.clone());
             self.is_unrecorded = false;
         }
     }
 }
 
 impl Feature for MixedTokens {
-    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
-        note::report(done);
-    }
-
     fn applied(&mut self, cx: &mut Context, _entry: &Applied) {
         self.record(&mut cx.replica);
     }

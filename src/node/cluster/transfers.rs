@@ -10,13 +10,16 @@ use super::commands;
 use super::commands::{busy, check_leader};
 use crate::replica::Phase;
 use crate::requests::Requests;
-use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership::next_successor;
+use crate::requests::table::State;
+use crate::requests::table::Ticket;
 use crate::requests::writes::propose_refused;
-use beachdb_base::{Nanos, NodeId, Term};
+use beachdb_base::{NodeId, Term};
 use beachdb_proto::Refusal;
+use beachdb_proto::Reply;
 use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode};
 use beachdb_raft::{self as raft};
 
@@ -56,13 +59,14 @@ impl Transfers {
             return Err(busy(cx, "a leadership transfer is already in progress"));
         }
 
-        let ticket = cx.admission.admit(cx.now, arrival)?;
+        let ticket = cx.admit(arrival)?;
         match requests.step_raft(cx, raft::Event::Transfer(to)) {
             Err(refusal) => {
                 let refused = propose_refused(cx, Opcode::Admin, &refusal);
-                cx.end(&ticket, refused);
+                cx.finish(&ticket, refused);
             }
             Ok(_) => {
+                ticket.set_state(State::Started);
                 let asked =
                     cx.replica.raft().status().transfer.map(|to| to.node).into_iter().collect();
                 self.handover = Some(Handover { ticket, to, asked });
@@ -109,24 +113,20 @@ impl Transfers {
             }).into()
         } else if other.is_some() {
             self.chosen_term = cx.replica.raft().term();
-            commands::done(cx)
+            Reply::Done(commands::done(cx))
         } else if leads && cx.replica.raft().status().transfer.is_none() {
             let message = "the leadership transfer timed out. This node still leads, but the transfer may yet complete. A node with a full disk, \
                  or one that has stopped applying entries, declines leadership: run beachctl doctor";
             Refusal::new(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message).into()
-        } else if ticket.deadline <= cx.now {
-            ticket.expired(cx.now, proto::Effect::Unknown).into()
         } else {
+            if cx.expires(ticket) {
+                self.handover = None;
+            }
             return;
         };
         let Some(Handover { ticket, .. }) = self.handover.take() else { return };
-        cx.end(&ticket, response);
+        cx.finish(&ticket, response);
     }
 }
 
-impl Feature for Transfers {
-    /// [`Transfers::check_handover`] answers a late transfer.
-    fn expire(&mut self, _cx: &mut Context) -> Nanos {
-        self.handover.as_ref().map_or(Nanos::MAX, |handover| handover.ticket.deadline)
-    }
-}
+impl Feature for Transfers {}

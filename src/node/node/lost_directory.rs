@@ -4,6 +4,7 @@
 use super::router::Router;
 use crate::replica::Phase;
 use crate::requests::admission::Arrival;
+use crate::requests::reads::disk;
 use crate::{Action, Event};
 use beachdb_base::Nanos;
 use beachdb_proto::Opcode;
@@ -54,12 +55,7 @@ pub(super) fn route(node: &mut Router, event: Event) {
         Event::Certificate { conn, names } => cx.access.certificate(conn, names),
         Event::ConnectionClosed { conn } => node.connection_closed(conn),
         Event::EndWait(origin) => _ = requests.watches.end_wait(cx.now, origin),
-        // The other jobs rely on the directory, so their completions are dropped.
-        Event::JobDone(done) => {
-            if let Some(owner) = cx.replica.jobs().done(done.id) {
-                node.serving_job_done(owner, done);
-            }
-        }
+        Event::JobDone(done) => node.job_done(done).expect("only the jobs that it drops are fatal"),
         Event::Peer { message, cluster, after } if hands_over => node.peer(message, cluster, after),
         Event::Tick => {
             if hands_over {
@@ -73,7 +69,7 @@ pub(super) fn route(node: &mut Router, event: Event) {
             cx.replica.tally_mut().syncing(cx.now, None);
             cx.admission.turn(cx.now);
             requests.serve(cx);
-            requests.reads.submit_queued(cx);
+            disk::submit_queued(cx);
         }
         Event::Drain => cx.replica.set_phase(Phase::Draining),
         Event::Peer { .. }

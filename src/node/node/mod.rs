@@ -697,6 +697,13 @@ impl Node {
         self.router.cx.replica.machine_mut()
     }
 
+    /// Checks the invariants of the open requests. Returns the memory that requests have reserved,
+    /// which is 0 on an idle node.
+    pub fn check_requests(&self) -> Result<usize, String> {
+        self.router.cx.table.check()?;
+        Ok(self.router.cx.admission.reserved_bytes())
+    }
+
     /// The engine, for checkers.
     ///
     /// # Panics

@@ -5,6 +5,7 @@ use crate::cluster::readiness;
 use crate::replica::Replica;
 use crate::replica::rows::roster::Pending;
 use crate::requests::admission::hello;
+use crate::requests::gates::Gate;
 use crate::status::{EVENTS_SHOWN, json};
 use crate::{
     Figures, MemberStatus, MembersStatus, MemoryStatus, ProgressStatus, ReadStats, SnapshotStatus,
@@ -115,10 +116,10 @@ pub(super) fn stats(node: &Router, now: Nanos) -> Stats {
         outcomes: node.cx.admission.outcomes.clone(),
         queue: node.requests.writes().queue_status(&node.cx, now),
         reads: ReadStats {
-            on_disk: node.requests.reads.parked() as u64,
-            scans: node.requests.reads.scans() as u64,
-            wire_snapshots: node.requests.reads.wire_snapshots().len() as u64,
-            oldest_wire_snapshot: node.requests.reads.wire_snapshots().oldest().map(|seq| seq.0),
+            on_disk: node.cx.disk.len() as u64,
+            scans: node.cx.gates.len(Gate::Scans) as u64,
+            wire_snapshots: node.cx.pages.scans.len() as u64,
+            oldest_wire_snapshot: node.cx.pages.scans.oldest().map(|seq| seq.0),
             watches: node.requests.watches.waiting() as u64,
             delayed_watch_replies: node.requests.watches.delays(),
         },
@@ -155,7 +156,7 @@ pub(super) fn figures(node: &Router, now: Nanos) -> Figures<'_> {
         outcomes: &node.cx.admission.outcomes,
         log: node.cx.replica.log().stats(),
         snapshots: snapshots(&node.cx.replica, now),
-        wire_snapshots: node.requests.reads.wire_snapshots().len(),
+        wire_snapshots: node.cx.pages.scans.len(),
         leases: node.cx.replica.rows().leases().stats().live,
         stages: &node.cx.admission.stages,
         engine: engine.map(|engine| EngineStats { write_pressure, ..engine }),

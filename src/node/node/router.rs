@@ -6,13 +6,14 @@ use crate::cluster::health::Health;
 use crate::cluster::{Cluster, claims, inquiry, listed};
 use crate::replica::Parts;
 use crate::replica::Stored;
-use crate::replica::apply::Applier;
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::Done;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::regions;
 use crate::requests::context::Context;
+use crate::requests::reads::disk;
+use crate::requests::tasks::{self, TaskJob};
 use crate::types::{Event, FatalError};
 use crate::{CertificateExpiry, NodeConfig};
 use beachdb_base::{ClusterUid, Nanos};
@@ -202,12 +203,12 @@ impl Router {
             phase => [
                 cx.replica.next_wakeup(),
                 requests.next_wakeup(cx),
-                cluster.next_wakeup(cx),
+                cluster.next_wakeup(cx).into_iter().chain(cx.tasks.due_at()).min(),
                 cx.leadership.until().filter(|_| phase != Phase::Closing),
             ],
         };
         let times = times.into_iter().flatten().chain(self.health.next_wakeup(cx));
-        let earliest = times.fold(cx.admission.next_expiry_scan(), Nanos::min);
+        let earliest = times.fold(cx.table.next_expiry(), Nanos::min);
         Some(earliest).filter(|at| *at != Nanos::MAX)
     }
 
@@ -261,16 +262,16 @@ impl Router {
         // 3. The reads of the turn share one read index. Those that need the disk are submitted
         //    last, in the order of their fair queue.
         self.requests.serve(&mut self.cx);
-        self.requests.reads.submit_queued(&mut self.cx);
+        disk::submit_queued(&mut self.cx);
+        tasks::wake_sleeping(&mut self.cx);
         Ok(())
     }
 
     /// Answers the requests whose deadline has passed.
     pub(super) fn expire(&mut self) {
         let Self { cx, requests, cluster, .. } = self;
-        if cx.admission.next_expiry_scan() <= cx.now {
-            let earliest = requests.expire(cx).min(cluster.expire(cx));
-            cx.admission.expiry_scanned(cx.now, earliest);
+        if cx.table.next_expiry() <= cx.now && requests.expire(cx) {
+            cluster.drop_cancelled(cx);
         }
     }
 
@@ -287,55 +288,38 @@ impl Router {
     }
 
     /// Passes the completion of a job to its owner.
-    fn job_done(&mut self, done: Completion) -> Result<(), FatalError> {
-        let Self { cx, requests, cluster, .. } = self;
-        match cx.replica.jobs().done(done.id) {
-            None => match cx.replica.storage_job_done(
-                cx.now,
-                done,
-                &mut cx.admission.stages,
-                &mut cx.out,
-            )? {
-                Stored::Flushed(consequences) => {
-                    requests.follow(cx, consequences);
-                    cluster.maintenance.advance(cx);
-                }
-                Stored::Installed { at, membership } => requests.installed(cx, at, membership),
-                Stored::Other(consequences) => requests.follow(cx, consequences),
-            },
-            Some(owner) if Applier::owns(owner) => {
-                if let Some(entries) =
-                    cx.replica.apply_job_done(cx.now, owner, done, &mut cx.out)?
-                {
-                    self.apply(&entries)?;
-                }
-            }
-            // After the other jobs, there is nothing new to apply.
-            Some(owner) => {
-                let unowned = self
-                    .serving_job_done(owner, done)
-                    .and_then(|done| self.cluster.job_done(&mut self.cx, owner, done));
-                assert!(unowned.is_none(), "the owner of a job is in no list of features");
+    pub(super) fn job_done(&mut self, mut done: Completion) -> Result<(), FatalError> {
+        let Self { cx, requests, .. } = self;
+        done.output = match done.output.downcast::<TaskJob>() {
+            Ok(job) => {
+                tasks::deliver(cx, done.lane, done.finished_at, *job);
                 return Ok(());
+            }
+            Err(other) => other,
+        };
+
+        match done.output.downcast::<Done>() {
+            Ok(result) => {
+                let is_for_apply = matches!(*result, Done::Apply(_));
+                let (consequences, entries) =
+                    cx.replica.job_done(cx.now, done.id, *result, &mut cx.out)?;
+                requests.follow(cx, consequences);
+                if !is_for_apply || cx.replica.space.data_dir.is_in_doubt() {
+                    return Ok(());
+                }
+                entries.map_or(Ok(()), |entries| self.apply(&entries))?;
+            }
+            // The log and the engine rely on the directory.
+            Err(_) if cx.replica.space.data_dir.is_in_doubt() => return Ok(()),
+            Err(output) => {
+                let (done, stages) = (Completion { output, ..done }, &mut cx.admission.stages);
+                match cx.replica.storage_job_done(cx.now, done, stages, &mut cx.out)? {
+                    Stored::Installed { at, membership } => requests.installed(cx, at, membership),
+                    Stored::Other(consequences) => requests.follow(cx, consequences),
+                }
             }
         }
         self.apply_committed()
-    }
-
-    /// Takes the completion of a job that serves a follower or a client. Returns any other one.
-    pub(super) fn serving_job_done(
-        &mut self,
-        owner: JobOwner,
-        done: Completion,
-    ) -> Option<Completion> {
-        let Self { cx, requests, .. } = self;
-        match cx.replica.job_done(cx.now, owner, done, &mut cx.out) {
-            Ok(consequences) => {
-                requests.follow(cx, consequences);
-                None
-            }
-            Err(done) => requests.job_done(cx, owner, done),
-        }
     }
 
     /// Handles a message from another node. It has arrived no earlier than `after`.
@@ -399,7 +383,7 @@ impl Router {
         let Self { cx, requests, cluster, .. } = self;
         cx.access.closed(conn);
         cx.routers.remove(&conn);
-        cx.admission.connection_closed(conn);
+        cx.admission.counters.abandoned += cx.table.abandon(conn) as u64;
         requests.connection_closed(cx, conn);
         cluster.connection_closed(cx, conn);
     }

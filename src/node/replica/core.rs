@@ -3,7 +3,6 @@
 use crate::replica::Phase;
 use crate::replica::apply::txn_facts::Before;
 use crate::replica::disk::read_faults::ReadFaults;
-use crate::replica::jobs::OwnedJobs;
 use crate::replica::lifecycle::Lifecycle;
 use crate::replica::machine::Machine;
 use crate::replica::rows::Replicated;
@@ -22,7 +21,6 @@ pub(crate) struct Core {
     /// None while the node is blank. After that, it never changes.
     pub cluster_uid: ClusterUid,
     pub env: Env,
-    pub jobs: OwnedJobs,
     pub phase: Phase,
     pub lifecycle: Lifecycle,
     /// Only [`Replica`](super::Replica) steps it.

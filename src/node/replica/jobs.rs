@@ -1,56 +1,65 @@
-//! [`OwnedJobs`]: each job is submitted with its owner, so that its completion is passed to that
-//! owner at once.
+//! [`Done`]: the typed results of the replica's jobs. The log and the engine have their own.
 
-use beachdb_env::{Job, JobId, Jobs, Lane};
-use std::any::TypeId;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use crate::replica::apply::conditions::KeyVersions;
+use crate::replica::apply::txn_facts::Answers;
+use crate::replica::disk::region_dirs::HomeError;
+use crate::replica::disk::space::Check;
+use crate::replica::machine::{ReadFault, SinkFault, VersionedSlice};
+use crate::replica::raft::fetch::Fetch;
+use beachdb_base::{ReplicaId, SequenceNumber};
+use beachdb_engine::TableVersions;
+use beachdb_env::{Env, IoResult, JobId, Lane};
+use beachdb_raft::Entry;
+use beachdb_raft_log::RaftLogError;
+use bytes::Bytes;
+use std::io;
 
-/// The type that takes the completion of a job. The log and the state machine know their own jobs,
-/// so those have no owner.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct JobOwner(TypeId);
+/// The result of a job of one of the replica's parts.
+pub(crate) enum Done {
+    Apply(ApplyDone),
+    /// The disk was measured.
+    Space(Check),
+    /// Old entries for a follower.
+    Fetched(Fetch, Result<Vec<Entry>, RaftLogError>),
+    /// A piece of the snapshot for this replica, and its checksum.
+    PieceRead(ReplicaId, io::Result<(Bytes, u32)>),
+    /// A piece that a receiver has rejected was checked for damage.
+    PieceChecked(io::Result<()>),
+    /// A piece of a received snapshot was written.
+    PieceWritten(Result<(), SinkFault>),
+    NoteWritten(IoResult<()>),
+}
 
-impl JobOwner {
-    pub fn of<T: 'static>() -> Self {
-        Self(TypeId::of::<T>())
-    }
+/// The result of a job for which the apply step may wait.
+pub(crate) enum ApplyDone {
+    /// The next entries, which the log no longer had in memory.
+    Entries(Result<Vec<Entry>, RaftLogError>),
+    /// The keys of conditions.
+    Versions(KeyVersions),
+    /// The keys of later transactions.
+    ReadAhead(TableVersions),
+    /// What the next transaction needs.
+    Answers(Result<Answers, ReadFault>),
+    /// The keys of a small range delete.
+    RangeKeys(Result<VersionedSlice, ReadFault>),
+    /// The lowest floor at which the history fits its budget.
+    HistoryFloor(Result<SequenceNumber, ReadFault>),
+    /// The child of a split was created.
+    Child(Result<(), HomeError>),
+}
 
-    pub fn is<T: 'static>(self) -> bool {
-        self == Self::of::<T>()
+impl From<ApplyDone> for Done {
+    fn from(done: ApplyDone) -> Self {
+        Self::Apply(done)
     }
 }
 
-/// The jobs that are not done, each with its owner.
-pub(crate) struct OwnedJobs {
-    jobs: Arc<dyn Jobs>,
-    owners: BTreeMap<JobId, JobOwner>,
-}
-
-impl OwnedJobs {
-    pub fn new(jobs: Arc<dyn Jobs>) -> Self {
-        Self { jobs, owners: BTreeMap::new() }
-    }
-
-    /// Submits a job whose completion is for `owner`.
-    pub fn submit(&mut self, owner: JobOwner, lane: Lane, job: Job) -> JobId {
-        let id = self.jobs.submit(lane, job);
-        self.owners.insert(id, owner);
-        id
-    }
-
-    /// Submits `work` as a job of `owner`, which downcasts the job's output to `T`.
-    pub fn spawn<T: Send + 'static>(
-        &mut self,
-        owner: JobOwner,
-        lane: Lane,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> JobId {
-        self.submit(owner, lane, Box::new(move || Box::new(work())))
-    }
-
-    /// The owner of a job that is done.
-    pub fn done(&mut self, id: JobId) -> Option<JobOwner> {
-        self.owners.remove(&id)
-    }
+/// Submits `work`. Its result returns as the given `variant`.
+pub(crate) fn spawn<T, D: Into<Done>>(
+    env: &Env,
+    lane: Lane,
+    variant: impl FnOnce(T) -> D + Send + 'static,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JobId {
+    env.jobs.submit(lane, Box::new(move || Box::<Done>::new(variant(work()).into())))
 }

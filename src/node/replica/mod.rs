@@ -14,7 +14,7 @@
 
 use self::core::Core;
 use self::raft::RaftIo;
-use self::raft::fetch::Fetches;
+use self::raft::fetch;
 use self::raft::peers::{Lack, Peers};
 use crate::MembersStamp;
 use crate::config::Tuning;
@@ -34,6 +34,7 @@ use beachdb_base::usage;
 use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term,
 };
+use beachdb_env::JobId;
 use beachdb_env::{Completion, Env};
 use beachdb_raft::message::{Append, Body};
 use beachdb_raft::{
@@ -47,7 +48,7 @@ use dating::Dating;
 use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;
 use disk::space::{LARGE_WRITE_BYTES, Space, is_put};
-use jobs::{JobOwner, OwnedJobs};
+use jobs::Done;
 use lifecycle::{Lifecycle, NodeState};
 use machine::{Machine, MachineOutcome};
 use neighbors::{Neighbors, RegionView};
@@ -124,8 +125,6 @@ pub(crate) enum Phase {
 /// The result of a job of the log or of the state machine.
 #[must_use]
 pub(crate) enum Stored {
-    /// The state machine has flushed.
-    Flushed(Consequences),
     /// A snapshot has replaced the state. The caller answers the writes whose entries it has
     /// replaced, and then calls [`Replica::report_installed`].
     Installed {
@@ -140,7 +139,6 @@ pub(crate) struct Replica {
     core: Core,
     pub io: RaftIo,
     peers: Peers,
-    fetches: Fetches,
     pub apply: Applier,
     new_rules: NewRules,
     session_offset: SessionOffset,
@@ -181,7 +179,6 @@ impl Replica {
             config,
             identity,
             cluster_uid: parts.cluster,
-            jobs: OwnedJobs::new(env.jobs.clone()),
             env,
             phase: Phase::Running,
             lifecycle,
@@ -200,7 +197,6 @@ impl Replica {
         Self {
             io: RaftIo::new(core.log.last().0),
             peers: Peers::default(),
-            fetches: Fetches::default(),
             apply: Applier::new(&mut core, committed, parts.users_changed),
             new_rules: NewRules::default(),
             session_offset: SessionOffset::default(),
@@ -346,7 +342,7 @@ impl Replica {
                 step.consequences.role_changes.push(change);
             }
             RaftAction::Fetch { to, session, lo, hi, max_bytes } => {
-                self.fetches.begin(core, step, io.durable(), (to, session), (lo, hi), max_bytes);
+                fetch::begin(core, step, io.durable(), (to, session), (lo, hi), max_bytes);
             }
             RaftAction::SnapshotNeeded { to, session } => sender.needed(core, step, to, session),
             RaftAction::SnapshotOver { to } => sender.over(core, step, retention, to),
@@ -389,7 +385,6 @@ impl Replica {
             space,
             io: _,
             peers: _,
-            fetches: _,
             new_rules: _,
             session_offset: _,
             dating: _,
@@ -486,7 +481,7 @@ impl Replica {
         self.retention.release(&mut self.core, step, &self.space, &self.sender);
     }
 
-    /// Takes the completion of a job that has no [`JobOwner`].
+    /// Takes the completion of a job of the log or of the engine.
     pub fn storage_job_done(
         &mut self,
         now: Nanos,
@@ -544,7 +539,6 @@ impl Replica {
                 // The flush has made a new snapshot, for which a follower may wait.
                 self.sender.set_wants_flush(false);
                 self.sender.start_transfers(&mut self.core, &mut step);
-                return Ok(Stored::Flushed(self.finish(step)));
             }
             MachineOutcome::Installed { index, term, membership, rows } => {
                 // 1. The machine has the snapshot durably. Only now may the log lose its entries.
@@ -583,42 +577,33 @@ impl Replica {
         step.consequences
     }
 
-    /// Takes the completion of a job of one of the parts, or returns it if it has another owner.
-    /// [`Replica::apply_job_done`] takes those of the apply step.
+    /// Passes the result of a job to its part. The apply step may return the entries to apply next.
     pub fn job_done(
         &mut self,
         now: Nanos,
-        owner: JobOwner,
-        done: Completion,
+        id: JobId,
+        done: Done,
         out: &mut Vec<crate::Action>,
-    ) -> Result<Consequences, Completion> {
+    ) -> Result<(Consequences, Option<Vec<Entry>>), FatalError> {
         let mut step = Step::new(now, out);
-        let Self { core, space, sender, .. } = self;
-        if owner.is::<Space>() {
-            if space.job_done(core, now, done) {
-                space.data_dir.end_suspicion(now);
+        let Self { core, apply, space, sender, receiver, .. } = self;
+        match done {
+            Done::Space(check) => space.checked(core, now, id, check),
+            Done::Fetched(asked, read) => fetch::end(core, &mut step, sender, asked, read),
+            Done::PieceRead(to, piece) => sender.piece_read(core, &mut step, id, to, piece),
+            Done::PieceChecked(result) => sender.piece_checked(core, now, result),
+            // The other jobs rely on the directory.
+            _ if space.data_dir.is_in_doubt() => {}
+            Done::PieceWritten(result) => {
+                receiver.piece_written(core, &mut step, &apply.split, id, result);
             }
-        } else if owner.is::<Fetches>() {
-            self.fetches.job_done(core, &mut step, sender, done);
-        } else if owner.is::<Sender>() {
-            sender.job_done(core, &mut step, done);
-        } else if owner.is::<Receiver>() && !space.data_dir.is_in_doubt() {
-            self.receiver.job_done(core, &mut step, &self.apply.split, done);
-        } else {
-            return Err(done);
+            Done::NoteWritten(result) => disk::note::report(result),
+            Done::Apply(done) => {
+                let entries = apply.job_done(core, &mut step, id, done)?;
+                return Ok((step.consequences, entries));
+            }
         }
-        Ok(self.finish(step))
-    }
-
-    /// Takes the completion of a job that [`Applier::owns`]. Returns the entries to apply next.
-    pub fn apply_job_done(
-        &mut self,
-        now: Nanos,
-        owner: JobOwner,
-        done: Completion,
-        out: &mut Vec<crate::Action>,
-    ) -> Result<Option<Vec<Entry>>, FatalError> {
-        self.apply.job_done(&mut self.core, &mut Step::new(now, out), owner, done)
+        Ok((self.finish(step), None))
     }
 
     /// Lets the state machine do its own work, and returns the next entries to apply.
@@ -1265,10 +1250,6 @@ impl Replica {
 
     pub const fn rows(&self) -> &Replicated {
         &self.core.replicated
-    }
-
-    pub const fn jobs(&mut self) -> &mut OwnedJobs {
-        &mut self.core.jobs
     }
 
     pub const fn read_faults(&self) -> &ReadFaults {

@@ -1,37 +1,67 @@
-//! [`Context`]: the state with which every feature works, and the refusals that features share.
+//! [`Context`]: the state with which every feature works, the beginning and the end of each
+//! request, and the refusals that features share.
 
 use crate::Action;
+use crate::Origin;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
+use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::disk::space;
-use crate::replica::machine::Scanner;
 use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
 use crate::requests::admission::access::{Caller, ConnectionAuth};
 use crate::requests::admission::fair_queue::{Room, UserId};
 use crate::requests::admission::regions::Routers;
-use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
+use crate::requests::admission::{Admission, Arrival, BusyReason, Claim};
+use crate::requests::barrier;
 use crate::requests::freshness::Freshness;
+use crate::requests::gates::Gates;
 use crate::requests::leadership::Leadership;
+use crate::requests::reads::disk::DiskReads;
 use crate::requests::reads::size::ReadSize;
+use crate::requests::reads::snapshot::Pages;
 use crate::requests::rooms::Rooms;
+use crate::requests::table::{Slot, State, Table, Ticket};
+use crate::requests::tasks::Tasks;
 use crate::{FatalError, LinkStatus};
 use beachdb_base::access::{SERVER_USER, User};
+use beachdb_base::change::Changes;
+use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 use beachdb_proto::{Refusal, Reply};
+use beachdb_proto::{Response, found_bytes};
+use std::rc::Rc;
+use std::sync::Arc;
 
 /// When a client should retry a request that needs a feature, while a member's features are
 /// unknown.
 const UNKNOWN_RETRY_MS: u32 = 500;
 
-/// The time, the replica, admission, and the output. It holds no feature, so a feature that
+/// Why the node gives up a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Cause {
+    Deadline,
+    /// The node is at a [`barrier`].
+    Barrier,
+    /// The node sends its clients to a healthy one.
+    Unhealthy,
+    /// The data directory is in doubt.
+    LostDirectory,
+}
+
+/// The time, the replica, the open requests, and the output. It holds no feature, so a feature that
 /// receives it cannot reach another one.
 pub(crate) struct Context {
     /// The time of the present event. Between events, it is that of the last one.
     pub now: Nanos,
     pub replica: Replica,
     pub admission: Admission,
+    pub table: Table,
+    pub tasks: Tasks,
+    pub gates: Gates,
+    pub disk: DiskReads,
+    pub pages: Pages,
     pub access: ConnectionAuth,
     pub routers: Routers,
     pub leadership: Leadership,
@@ -71,6 +101,11 @@ impl Context {
             now: Nanos::ZERO,
             admission,
             replica,
+            table: Table::default(),
+            tasks: Tasks::default(),
+            gates: Gates::default(),
+            disk: DiskReads::default(),
+            pages: Pages::default(),
             access: ConnectionAuth::default(),
             routers: Routers::default(),
             leadership: Leadership::default(),
@@ -96,34 +131,163 @@ impl Context {
 
     /// Whether there is memory for a large reply to this request.
     #[inline]
-    pub fn has_room_for(&self, ticket: &Ticket) -> bool {
+    pub fn has_room_for(&self, ticket: &Slot) -> bool {
         self.has_room(ticket.user, ReadSize::Large, Some(ticket.origin.conn))
     }
 
-    /// Whether a read must wait for memory. Its size is estimated only if memory is short.
-    pub fn must_wait(
+    /// Admits a request that holds its bytes as they have arrived, or returns its refusal.
+    pub fn admit(&mut self, arrival: &Arrival) -> Result<Ticket, Refusal> {
+        self.admit_with(arrival, Claim::of(arrival), None)
+    }
+
+    /// Admits any request. `txn` is a transaction with changes.
+    #[inline]
+    pub fn admit_with(
         &mut self,
-        ticket: &mut Ticket,
-        estimate: impl FnOnce(&dyn Scanner) -> ReadSize,
-    ) -> bool {
-        !self.has_room_for(ticket)
-            && self.admission.classify(ticket, || estimate(self.replica.machine()))
-                != ReadSize::Small
+        arrival: &Arrival,
+        claim: Claim,
+        txn: Option<Arc<DecodedTxn>>,
+    ) -> Result<Ticket, Refusal> {
+        let Origin { conn, request_id } = arrival.origin;
+        let is_light = |queued| self.table.is_light(conn, queued);
+        let reservation = self.admission.reserve(self.now, arrival, claim, is_light)?;
+        let ticket = Rc::new(Slot::new(self.now, arrival, reservation, txn));
+
+        // A client matches replies to requests by id, so it cannot use an id twice at a time.
+        if !self.table.insert(&ticket) {
+            ticket.reservation.skip();
+            let message =
+                format!("request id {request_id} is already in flight on this connection");
+            return Err(ticket.refusal(ErrorCode::DuplicateRequestId, message));
+        }
+        self.admission.counters.admitted += 1;
+        self.admission.stages.span(Stage::Parse, arrival.received_at, self.now);
+        Ok(ticket)
     }
 
-    /// Answers a request, which then leaves the queue.
-    pub fn end(&mut self, ticket: &Ticket, reply: impl Into<Reply>) {
-        self.admission.end(self.now, ticket, reply.into(), &mut self.out);
+    /// Answers a request, unless it was cancelled or its connection is closed.
+    #[inline]
+    pub fn finish(&mut self, ticket: &Slot, reply: impl Into<Reply>) {
+        if self.table.finish(ticket) {
+            self.send(ticket, reply.into());
+        }
     }
 
-    /// Answers a request that keeps its place in the queue, because work for it continues.
-    pub fn reply(&mut self, ticket: &Ticket, reply: impl Into<Reply>) {
-        self.admission.reply(self.now, ticket, reply.into(), &mut self.out);
+    /// Counts a reply, and passes it to the driver.
+    fn send(&mut self, ticket: &Slot, mut reply: Reply) {
+        let Slot { origin, user, opcode, .. } = *ticket;
+        let code = reply.code();
+        self.admission.count_reply(opcode, code);
+        if let Reply::Done(response) = &reply {
+            self.admission.reply_memory.add(user, origin.conn, found_bytes(response));
+        }
+        if let Some(view) = ticket.stale.get()
+            && let Reply::Done(answer) = reply
+        {
+            let staleness = view.staleness(self.now);
+            reply = Reply::Done(Response::Stale { staleness, answer: Box::new(answer) });
+        }
+
+        // Only successes and timeouts measure the queue. Other errors may return without waiting.
+        if matches!(code, None | Some(ErrorCode::DeadlineExceeded)) {
+            ticket.reservation.answered(self.now, self.now.since(ticket.admitted_at));
+        }
+        // Time without a stage of its own was spent waiting in the queue.
+        ticket.spent(Stage::Queue, self.now);
+        let path = *ticket.path.borrow();
+        self.admission.stages.record(Stage::Total, path.total());
+        self.out.push(Action::Reply { origin, opcode, reply, path });
     }
 
-    /// Answers a request that has no ticket.
+    /// Gives up a request, and refuses it with the effect that its state implies. Its holder must
+    /// drop it before the end of the event, unless it may be in a log or has a job.
+    #[cold]
+    pub fn cancel(&mut self, ticket: &Slot, cause: Cause) {
+        let stage = match ticket.state() {
+            State::Local(stage) => {
+                ticket.reservation.skip();
+                stage
+            }
+            State::Unconfirmed(stage) => stage,
+            State::Proposed(index) if index <= self.replica.raft().commit() => Stage::Apply,
+            State::Proposed(index) if index <= self.replica.io.durable().to() => Stage::Replicate,
+            State::Proposed(_) => Stage::Sync,
+            State::Undecided => Stage::Commit,
+            State::Applied | State::Started => Stage::Queue,
+        };
+        if !self.table.cancel(ticket) {
+            return;
+        }
+        ticket.spent(stage, self.now);
+
+        let effect = ticket.effect();
+        let reply = match cause {
+            Cause::Deadline if let Some(through) = ticket.progress.get() => {
+                let changes = Changes { changes: Vec::new(), through };
+                Response::Changes { floor: self.replica.first_change(), changes }.into()
+            }
+            Cause::Deadline => self.refuse_late(ticket).into(),
+            Cause::Barrier => barrier::refusal(self, effect).into(),
+            Cause::Unhealthy => self.refuse_unhealthy(ticket.opcode).into(),
+            Cause::LostDirectory if effect == proto::Effect::Unknown => {
+                let message = format!(
+                    "this node has lost its data directory, and the write may or may not have been \
+                     applied: {}",
+                    self.replica.space.data_dir.doubt()
+                );
+                ticket.refusal(ErrorCode::Internal, message).into()
+            }
+            Cause::LostDirectory => self.refuse_in_doubt(ticket.opcode).into(),
+        };
+        self.send(ticket, reply);
+    }
+
+    /// Cancels a request if its deadline has passed. Returns whether it is cancelled.
+    #[inline]
+    pub fn expires(&mut self, ticket: &Slot) -> bool {
+        if ticket.deadline <= self.now {
+            self.cancel(ticket, Cause::Deadline);
+        }
+        ticket.is_cancelled()
+    }
+
+    /// Counts a request whose deadline has passed, and returns its refusal.
+    fn refuse_late(&mut self, ticket: &Slot) -> Refusal {
+        if let Some(message) = ticket.late_message.take() {
+            return ticket.refusal(ErrorCode::DeadlineExceeded, message);
+        }
+
+        let mut effect = ticket.effect();
+        let message = match effect {
+            proto::Effect::Unknown => {
+                self.admission.counters.expired_after_propose += 1;
+                if beachdb_base::planted!(ExpiredSaysNotApplied) {
+                    effect = proto::Effect::NotApplied;
+                }
+                "the deadline passed before the write was committed; it may still be applied"
+            }
+            proto::Effect::Applied => {
+                "the transaction was applied, but the deadline passed before its result was read"
+            }
+            _ => {
+                self.admission.counters.expired_in_queue += 1;
+                self.admission.overload.expired(
+                    self.now,
+                    ticket.deadline,
+                    self.replica.trace_mut(),
+                );
+                "the deadline passed while the request was queued"
+            }
+        };
+        let late_ms = self.now.since(ticket.deadline) / 1_000_000;
+        Refusal::new(ErrorCode::DeadlineExceeded, effect, format!("{message} ({late_ms} ms late)"))
+    }
+
+    /// Answers a request that was not admitted, or needs no admission.
     pub fn reply_unadmitted(&mut self, arrival: &Arrival, reply: impl Into<Reply>) {
-        self.admission.reply_unadmitted(self.now, arrival, reply.into(), &mut self.out);
+        let (Arrival { origin, opcode, .. }, reply) = (*arrival, reply.into());
+        self.admission.count_reply(opcode, reply.code());
+        self.out.push(Action::Reply { origin, opcode, reply, path: arrival.path(self.now) });
     }
 
     /// The user of a request, if there is a login. The server's own requests have none.
@@ -251,27 +415,11 @@ impl Context {
         }
     }
 
-    /// Like [`Self::expired_in_queue`], for a request that then leaves the queue.
-    pub fn end_expired(&mut self, ticket: &Ticket) {
-        self.expired_in_queue(ticket);
-        self.admission.finish(ticket);
-    }
-
     /// Counts and refuses a request that needs disk space.
     pub fn refuse_no_space(&mut self, effect: proto::Effect, reason: String) -> Refusal {
         self.admission.counters.no_space += 1;
         let error = ErrorReply::new(ErrorCode::NoSpace, effect, reason);
         ErrorReply { retry_after_ms: space::RETRY_AFTER_MS, ..error }.into()
-    }
-
-    /// Answers a request that expired before anything was done for it.
-    pub fn expired_in_queue(&mut self, ticket: &Ticket) {
-        if self.admission.is_open(ticket) {
-            self.admission.counters.expired_in_queue += 1;
-            self.admission.overload.expired(self.now, ticket.deadline, self.replica.trace_mut());
-            let effect = proto::Effect::refused(ticket.opcode);
-            self.reply(ticket, ticket.expired(self.now, effect));
-        }
     }
 
     /// The reply to a request that the leader `asked` has not answered.

@@ -14,7 +14,6 @@
 use crate::replica::apply::Applied;
 use crate::requests::context::Context;
 use beachdb_base::Nanos;
-use beachdb_env::Completion;
 
 /// A part of the node that owns some state, usually requests that wait.
 pub(crate) trait Feature {
@@ -29,16 +28,8 @@ pub(crate) trait Feature {
     /// Does the work that is due at `cx.now`. A tick may come earlier, for another feature.
     fn tick(&mut self, _cx: &mut Context) {}
 
-    /// Answers the requests whose deadline has passed, and returns the earliest deadline of the
-    /// others. Admission knows all deadlines, so they need no wakeup here.
-    fn expire(&mut self, _cx: &mut Context) -> Nanos {
-        Nanos::MAX
-    }
-
-    /// Takes the completion of a job that was submitted with `JobOwner::of::<Self>()`.
-    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
-        unreachable!("the owner of job {:?} does not implement `job_done`", done.id)
-    }
+    /// Drops the tickets of cancelled requests.
+    fn drop_cancelled(&mut self, _cx: &mut Context) {}
 
     /// An entry was applied. The state may already include later entries of the same slice.
     ///
@@ -46,7 +37,7 @@ pub(crate) trait Feature {
     /// belongs in the replica's rows.
     fn applied(&mut self, _cx: &mut Context, _entry: &Applied) {}
 
-    /// A connection is closed. Admission drops the replies to its requests in any case.
+    /// A connection is closed. The table drops the replies to its requests in any case.
     fn connection_closed(&mut self, _cx: &mut Context, _conn: u64) {}
 }
 
@@ -72,22 +63,8 @@ macro_rules! features {
                 $(Feature::tick(&mut self.$field, cx);)+
             }
 
-            pub fn expire(&mut self, cx: &mut Context) -> Nanos {
-                Nanos::MAX$(.min(Feature::expire(&mut self.$field, cx)))+
-            }
-
-            /// Returns the completion if no feature here owns it.
-            pub fn job_done(
-                &mut self,
-                cx: &mut Context,
-                owner: JobOwner,
-                done: Completion,
-            ) -> Option<Completion> {
-                $(if owner.is::<$type>() {
-                    Feature::job_done(&mut self.$field, cx, done);
-                    return None;
-                })+
-                Some(done)
+            pub fn drop_cancelled(&mut self, cx: &mut Context) {
+                $(Feature::drop_cancelled(&mut self.$field, cx);)+
             }
 
             pub fn applied(

@@ -1,12 +1,15 @@
 //! [`Requests`]: the requests of clients, from admission to the reply.
 //!
 //! ```text
-//! admission/  who may do what, the queue and its limits, regions
+//! admission/  who may do what, the limits, regions
+//! table       the open requests, their states, and their deadlines
+//! context     admits, finishes, and cancels a request
 //! writes/     groups, the throttle, forwarding to the leader
 //! reads/      read indices, gets, scans
 //! txns/       the replies to transactions
 //! watches/    changes from a sequence number on
 //! leases/     renewals and listings
+//! tasks       runs reads of several steps; gates bound their memory and their time
 //! ```
 //!
 //! Each [`Feature`] owns its state and its methods, and works with the [`Context`]. This file lists
@@ -15,27 +18,24 @@
 
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
-use crate::replica::jobs::JobOwner;
 use crate::replica::step::{Consequences, RaftAnswer};
 use crate::types::{Action, FatalError, Observed};
-use admission::{Arrival, Ticket, access, regions};
+use admission::{Arrival, access, regions};
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Membership, Nanos, Term};
-use beachdb_env::Completion;
-use beachdb_proto::Effect;
 use beachdb_proto::LeaseRequest;
+use beachdb_proto::Opcode;
 use beachdb_proto::{Command, Operation, Refusal};
 use beachdb_raft::LogStore;
 use beachdb_raft::message::Body;
 use beachdb_raft::{Entry, Event, Message};
 use bytes::Bytes;
-use context::Context;
+use context::{Cause, Context};
 use feature::{Feature, features};
 use leases::LeaseQuery;
-use leases::listings::Listings;
 use leases::renewals::Rounds;
-use reads::{Others, ReadWork, Reads};
-use txns::Txns;
+use reads::{ReadWork, Reads};
+use table::{Slot, State, Ticket};
 use watches::Watches;
 use writes::Writes;
 
@@ -44,10 +44,13 @@ pub mod barrier;
 pub mod context;
 pub mod feature;
 pub mod freshness;
+pub mod gates;
 pub mod leadership;
 pub mod leases;
 pub mod reads;
 pub mod rooms;
+pub mod table;
+pub mod tasks;
 pub mod txns;
 pub mod watches;
 pub mod writes;
@@ -57,9 +60,7 @@ features! {
     struct Requests {
         writes: Writes,
         pub reads: Reads,
-        txns: Txns,
         renewals: Rounds,
-        listings: Listings,
         pub watches: Watches,
     }
 }
@@ -159,7 +160,6 @@ impl Requests {
             let answer = self.propose_batches(cx, group);
             self.writes.placed(cx, answer);
         }
-        self.writes.expire_throttled(cx);
     }
 
     /// Proposes all writes that wait, because the node is about to stop.
@@ -226,8 +226,7 @@ impl Requests {
                 cx.out[first..].rotate_right(1);
             }
             Body::ProposeReply(reply) => {
-                let txns = self.writes.proposal_answered(cx, sender, reply);
-                self.txns.answer(cx, txns);
+                self.writes.proposal_answered(cx, sender, reply);
             }
             _ => {}
         }
@@ -259,7 +258,6 @@ impl Requests {
             self.applied(cx, &entry);
             observer(cx, &entry);
         }
-        self.txns.answer(cx, self.writes.take_applied_txns());
         result?;
         // No reply leaves before the whole slice is applied, so one reading of the clock is enough.
         if cx.out.len() > first {
@@ -294,39 +292,48 @@ impl Requests {
     /// Serves a turn's share of the watches and the reads from the present state.
     pub fn serve(&mut self, cx: &mut Context) {
         self.watches.serve(cx);
-        self.txns.begin_turn(cx);
-        let others = &mut Others { txns: &mut self.txns, listings: &mut self.listings };
-        if let Some(round) = self.reads.begin_turn(cx, others) {
+        gates::begin_turn(cx);
+        if let Some(round) = self.reads.begin_turn(cx) {
             self.tell_raft(cx, Event::Read(round));
         }
-        self.reads.end_turn(cx, &mut Others { txns: &mut self.txns, listings: &mut self.listings });
+        self.reads.end_turn(cx);
+        gates::run(cx);
     }
 
-    /// Answers the requests that cannot finish, because the node is at a [`barrier`].
+    /// Cancels the requests whose deadline has passed. Returns whether there were any.
+    pub fn expire(&mut self, cx: &mut Context) -> bool {
+        let late = cx.table.take_late(cx.now);
+        if late.is_empty() {
+            return false;
+        }
+        self.watches.end_waits(cx);
+        cx.disk.skip_expired(cx.now);
+        self.cancel(cx, late, Cause::Deadline);
+        true
+    }
+
+    /// Cancels the requests that cannot finish, because the node is at a [`barrier`].
     #[cold]
     pub fn refuse_waiting(&mut self, cx: &mut Context) {
-        let mut refused = self.renewals.take_tickets();
-        if cx.replica.state().is_out_of_service() {
-            refused.extend(self.writes.take_unproposed());
-            refused.extend(self.reads.take_unconfirmed());
-            for ticket in self.writes.take_undecided() {
-                let unknown = barrier::refusal(cx, Effect::lost(ticket.opcode));
-                cx.end(&ticket, unknown);
-            }
-        }
-        for ticket in refused {
-            let refusal = barrier::refusal(cx, Effect::refused(ticket.opcode));
-            cx.end(&ticket, refusal);
-        }
+        let is_out = cx.replica.state().is_out_of_service();
+        let refused = cx.table.select(|slot| match slot.state() {
+            State::Unconfirmed(_) => is_out || slot.opcode == Opcode::LeaseRenew,
+            State::Proposed(_) | State::Undecided => is_out,
+            _ => false,
+        });
+        self.cancel(cx, refused, Cause::Barrier);
     }
 
-    /// Refuses the waiting requests that clients can safely repeat at a healthy node.
+    /// Cancels the waiting requests that clients can safely repeat at a healthy node.
     pub fn send_away(&mut self, cx: &mut Context) {
-        let mut refused = self.renewals.take_tickets();
-        refused.extend(self.writes.take_unproposed());
-        refused.extend(self.reads.take_unconfirmed());
-        for ticket in refused {
-            cx.end(&ticket, cx.refuse_unhealthy(ticket.opcode));
+        let refused = cx.table.select(|slot| matches!(slot.state(), State::Unconfirmed(_)));
+        self.cancel(cx, refused, Cause::Unhealthy);
+    }
+
+    fn cancel(&mut self, cx: &mut Context, tickets: Vec<Ticket>, cause: Cause) {
+        if !tickets.is_empty() {
+            tickets.into_iter().for_each(|ticket| cx.cancel(&ticket, cause));
+            self.drop_cancelled(cx);
         }
     }
 
@@ -335,7 +342,7 @@ impl Requests {
         cx.leadership.update(&cx.replica, cx.now);
         if cx.replica.phase() == Phase::Draining
             && !self.hands_over(cx)
-            && !cx.admission.anybody_waits()
+            && !cx.table.anybody_waits()
         {
             cx.replica.set_phase(Phase::Closing);
             cx.replica.log_mut().close();
@@ -356,19 +363,28 @@ impl Requests {
                 cx.replica.space.data_dir.end_handover();
             }
         }
-        self.writes.answer_in_doubt(cx);
-        self.reads.answer_in_doubt(cx);
+
+        // Nothing is proposed any more. After the handover, nothing is applied either, and the node
+        // hears no leader that could confirm a read.
+        let has_left = cx.replica.space.data_dir.has_left_cluster();
+        let confirms_reads = !has_left || cx.replica.confirms_reads_alone();
+        let is_write = |slot: &Slot| match slot.opcode {
+            Opcode::Txn => slot.txn.is_some(),
+            opcode => opcode.is_write(),
+        };
+        let refused = cx.table.select(|slot| match slot.state() {
+            State::Unconfirmed(_) if is_write(slot) => true,
+            State::Unconfirmed(_) => !confirms_reads && slot.opcode != Opcode::LeaseRenew,
+            State::Proposed(_) | State::Undecided => has_left,
+            _ => false,
+        });
+        self.cancel(cx, refused, Cause::LostDirectory);
     }
 
     /// When reads and watches have work while the data directory is in doubt.
     pub fn next_wakeup_in_doubt(&self, cx: &Context) -> Option<Nanos> {
         let is_runnable = self.watches.has_runnable(cx) || self.reads.has_runnable(cx);
-        let times = [
-            is_runnable.then_some(Nanos::ZERO),
-            Feature::next_wakeup(&self.txns, cx),
-            self.reads.wire_snapshots().next_expiry(),
-        ];
-        times.into_iter().flatten().min()
+        if is_runnable { Some(Nanos::ZERO) } else { cx.pages.next_expiry() }
     }
 
     /// Asks the next voter to lead, unless leadership already moves. Returns whether it moves now.

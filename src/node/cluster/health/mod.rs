@@ -205,7 +205,7 @@ impl Health {
         // 2. Decide, and report the result. A pulse that may not arrive takes both connections.
         self.judge(cx, requests);
         let own = self.own_pulse(cx, own_sync_ns);
-        self.admitted = cx.admission.admitted();
+        self.admitted = cx.table.admitted();
         let outgoing = self.contacts.iter_mut().map(|(to, contact)| OutgoingPulse {
             to: *to,
             needs_return_path: contact.is_sending || contact.unanswered_ns(now) > 3 * period_ns,
@@ -447,7 +447,7 @@ impl Health {
             reach: replica.raft().membership().voters().filter(is_reached).count() as u64,
             distance_ns,
             serves,
-            is_idle: cx.admission.admitted() == self.admitted && !cx.admission.anybody_waits(),
+            is_idle: cx.table.admitted() == self.admitted && !cx.table.anybody_waits(),
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
             election_timeout_ns: Some(timeout_ns),
             room: Some(Room {

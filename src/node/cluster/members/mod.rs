@@ -95,7 +95,9 @@ impl Members {
             ));
         }
 
-        let ticket = cx.admission.admit(cx.now, arrival)?;
+        let ticket = cx.admit(arrival)?;
+        let late = format!("node {node} at {address} did not answer in time");
+        ticket.late_message.set(Some(late.into()));
         self.probes.begin(cx, node, address, Some(ticket), purpose);
         Ok(())
     }
@@ -124,10 +126,10 @@ impl Members {
         let proposal = Event::ProposeChange(Change::AddLearner(learner));
         match ticket {
             None => propose(cx, requests, proposal),
-            Some(ticket) if !cx.admission.is_open(&ticket) => cx.admission.finish(&ticket),
+            Some(ticket) if !ticket.is_open() => {}
             Some(ticket) => match check_admin_again(cx, requests, &ticket) {
                 Ok(()) => requests.propose_command(cx, ticket, proposal),
-                Err(refused) => cx.end(&ticket, refused),
+                Err(refused) => cx.finish(&ticket, refused),
             },
         }
     }
@@ -135,7 +137,10 @@ impl Members {
     /// The server is shutting down: no node is added any more.
     pub fn cancel_introduction(&mut self, cx: &mut Context) {
         if let Some(ticket) = self.probes.cancel_commanded() {
-            cx.end(&ticket, ticket.refusal(ErrorCode::ShuttingDown, "the server is shutting down"));
+            cx.finish(
+                &ticket,
+                ticket.refusal(ErrorCode::ShuttingDown, "the server is shutting down"),
+            );
         }
     }
 
@@ -241,7 +246,7 @@ pub(super) fn command(
     arrival: &Arrival,
     change: Change,
 ) -> Result<(), Refusal> {
-    let ticket = cx.admission.admit(cx.now, arrival)?;
+    let ticket = cx.admit(arrival)?;
     requests.propose_command(cx, ticket, Event::ProposeChange(change));
     Ok(())
 }
@@ -392,8 +397,8 @@ impl Feature for Members {
         self.has_tick = true;
     }
 
-    fn expire(&mut self, cx: &mut Context) -> Nanos {
-        self.probes.expire(cx)
+    fn drop_cancelled(&mut self, _cx: &mut Context) {
+        self.probes.drop_cancelled();
     }
 
     /// A client waits for the change that it has just requested.

@@ -7,8 +7,8 @@
 use super::planned;
 use crate::Action;
 use crate::cluster::backup::value;
-use crate::requests::admission::Ticket;
 use crate::requests::context::Context;
+use crate::requests::table::Ticket;
 use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
 use beachdb_base::{Member, MemberRole, Nanos, NodeId, ReplicaId};
@@ -86,20 +86,8 @@ impl Probes {
         self.in_flight.extract_if(.., |probe| probe.ticket.is_some()).next()?.ticket
     }
 
-    /// Answers an operator whose deadline has passed. Returns the deadline of one who waits.
-    pub fn expire(&mut self, cx: &mut Context) -> Nanos {
-        let mut deadline = Nanos::MAX;
-        self.in_flight.retain(|Probe { node, address, ticket, .. }| {
-            let Some(ticket) = ticket else { return true };
-            if ticket.deadline > cx.now {
-                deadline = ticket.deadline;
-                return true;
-            }
-            let message = format!("node {node} at {address} did not answer in time");
-            cx.end(ticket, ticket.refusal(ErrorCode::DeadlineExceeded, message));
-            false
-        });
-        deadline
+    pub fn drop_cancelled(&mut self) {
+        self.in_flight.retain(|probe| probe.ticket.as_ref().is_none_or(|it| !it.is_cancelled()));
     }
 
     /// Probes each planned address that is due.
@@ -136,7 +124,7 @@ impl Probes {
         let reason = match result.and_then(|found| self.check(cx, &probe, found)) {
             Ok(_) if probe.purpose == Purpose::Report => {
                 let reply = value(Bytes::new(), cx.replica.machine().last_seq());
-                cx.end(&probe.ticket?, reply);
+                cx.finish(probe.ticket.as_ref()?, reply);
                 return None;
             }
             Ok(learner) => return Some((learner, probe.ticket)),
@@ -148,7 +136,7 @@ impl Probes {
             let is_member = cx.replica.raft().membership().member(node).is_some();
             let also = if is_member { "; it is already a member" } else { "" };
             let message = format!("node {node} at {address} cannot be added: {reason}{also}");
-            cx.end(&ticket, ticket.refusal(ErrorCode::BadRequest, message));
+            cx.finish(&ticket, ticket.refusal(ErrorCode::BadRequest, message));
         } else if let Some(failures) = self.failures.get_mut(&address) {
             // A node at this leader's former address derives the leader's own number. It refuses
             // every handshake until it has adopted another one.

@@ -32,7 +32,7 @@
 use crate::ReadFault;
 use crate::replica::apply::condition_keys::{ConditionKeys, Version};
 use crate::replica::core::Core;
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::{self, ApplyDone};
 use crate::replica::machine::{SeqLookup, SeqRead};
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::SessionOutcome;
@@ -40,7 +40,7 @@ use beachdb_base::batch::{BatchRef, FLAG_CONDITIONS};
 use beachdb_base::conditions::{FailedCondition, first_failed};
 use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, SequenceNumber};
-use beachdb_env::{Completion, Lane};
+use beachdb_env::Lane;
 use beachdb_raft::{Entry, Persist};
 
 /// Most keys that are read at the same time for entries at which apply does not wait yet. The keys
@@ -90,7 +90,7 @@ type KeyRead = (Vec<u8>, Result<Box<dyn SeqRead>, ReadFault>);
 type KeyVersion = (Vec<u8>, Result<Option<SequenceNumber>, ReadFault>);
 
 /// What a job returns.
-struct KeyVersions {
+pub(crate) struct KeyVersions {
     round: u64,
     keys: Vec<KeyVersion>,
 }
@@ -136,8 +136,7 @@ impl Conditions {
 
     /// Takes what a job found. Returns the keys that it could not read and that still waited for
     /// it.
-    pub fn job_done(&mut self, done: Completion) -> Vec<(Vec<u8>, ReadFault)> {
-        let KeyVersions { round, keys } = *done.output.downcast().expect("the output of a lookup");
+    pub fn add(&mut self, KeyVersions { round, keys }: KeyVersions) -> Vec<(Vec<u8>, ReadFault)> {
         self.reading -= keys.len();
         let mut unread = Vec::new();
         for (key, present) in keys {
@@ -282,7 +281,7 @@ impl Conditions {
             let found = reads.into_iter().map(|(key, read)| (key, read.and_then(SeqRead::run)));
             KeyVersions { round, keys: found.collect() }
         };
-        core.jobs.spawn(JobOwner::of::<Self>(), Lane::Replica, work);
+        jobs::spawn(&core.env, Lane::Replica, ApplyDone::Versions, work);
     }
 
     pub const fn stats(&self) -> ConditionStats {

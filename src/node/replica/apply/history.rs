@@ -44,9 +44,11 @@ use super::history_budget::{Budget, CROWDED_MEASURE_EVERY_NS};
 use super::history_cuts::{CutReason, CutStatus, Cuts};
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
+use crate::replica::machine::ReadFault;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{AUTO_HISTORY_NS, DEFAULT_HISTORY_NS, MAX_RANGE_DELETES};
 use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_env::JobId;
 use std::collections::VecDeque;
 
 /// The floor rises at most this often within the time of the history.
@@ -150,11 +152,11 @@ impl History {
         old.checked_sub(1).map(|last| self.marks[last].1)
     }
 
-    /// Takes the completion of the job that measures the history.
-    pub fn job_done(&mut self, done: beachdb_env::Completion) {
-        self.budget.job_done(&done);
-        self.full_disk.job_done(&done);
-        self.small_disk.job_done(&done);
+    /// The job `id` has measured the history.
+    pub fn measured(&mut self, id: JobId, floor: &Result<SequenceNumber, ReadFault>) {
+        for budget in [&mut self.budget, &mut self.full_disk, &mut self.small_disk] {
+            budget.measured(id, floor);
+        }
     }
 
     /// A watch waits for the first FLOOR.

@@ -5,14 +5,13 @@
 //! measures while it is short of space. A measurement stays valid, because the history from a given
 //! floor on never shrinks.
 
-use super::history::History;
 use crate::ReadFault;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::{self, ApplyDone};
 use beachdb_base::limits::HISTORY_BUDGET_BYTES;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
-use beachdb_env::{Completion, JobId, Lane};
+use beachdb_env::{JobId, Lane};
 
 /// The shortest time between two measurements.
 const MEASURE_EVERY_NS: u64 = 30_000_000_000;
@@ -89,8 +88,9 @@ impl Budget {
             self.measured = state;
             self.next_job = now.plus(every_ns);
             let sample = core.machine.sample_history(bytes);
-            let owner = JobOwner::of::<History>();
-            self.job = sample.map(|read| core.jobs.spawn(owner, Lane::Read, read));
+
+            self.job = sample
+                .map(|read| jobs::spawn(&core.env, Lane::Read, ApplyDone::HistoryFloor, read));
             if self.job.is_none() {
                 self.floor = SequenceNumber::ZERO;
             }
@@ -98,13 +98,12 @@ impl Budget {
         self.floor
     }
 
-    pub fn job_done(&mut self, done: &Completion) {
+    pub fn measured(&mut self, id: JobId, floor: &Result<SequenceNumber, ReadFault>) {
         // A snapshot may have replaced the state that the job has measured.
-        if self.job.take_if(|job| *job == done.id).is_none() {
+        if self.job.take_if(|job| *job == id).is_none() {
             return;
         }
-        let floor = done.output.downcast_ref::<Result<SequenceNumber, ReadFault>>();
-        match floor.expect("the output of a history sample") {
+        match floor {
             Ok(floor) => self.floor = *floor,
             Err(fault) => {
                 // The size is unknown, and the history must not fill the disk.

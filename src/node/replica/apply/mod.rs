@@ -27,7 +27,7 @@ use crate::FatalError;
 use crate::replica::Phase;
 use crate::replica::apply::txn_facts::Decision;
 use crate::replica::core::Core;
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::{self, ApplyDone};
 use crate::replica::machine::Compacted;
 use crate::replica::machine::{Capacity, ReadFault};
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
@@ -44,15 +44,16 @@ use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_engine::{FrozenSize, WriteRoom};
-use beachdb_env::{Completion, Lane};
+use beachdb_env::JobId;
+use beachdb_env::Lane;
 use beachdb_raft::Persist;
 use beachdb_raft::{Entry, Role};
 use beachdb_raft::{LogStore, LogView};
-use beachdb_raft_log::RaftLogError;
 use bytes::Bytes;
 use change_buffer::ChangeBuffer;
 use checksum::Checksum;
 use conditions::Conditions;
+use conditions::KeyVersions;
 use deleted_keys::DeletedKeys;
 use disk_wait::{DiskWait, Need};
 use history::History;
@@ -61,6 +62,7 @@ use lease_clock::LeaseClock;
 use small_ranges::{CostlyRanges, SmallRanges};
 use split::Splitting;
 use std::sync::Arc;
+use txn_facts::Answers;
 use txns::{EntryState, Txns};
 use user_changes::UserChanges;
 
@@ -270,7 +272,7 @@ impl Applier {
         if entries.is_none() {
             // Entries that have left memory are durable. Later ones may not be.
             let read = core.log.read_job(first, self.commit.min(durable), APPLY_SLICE_BYTES);
-            let job = core.jobs.spawn(JobOwner::of::<Self>(), Lane::Replica, read);
+            let job = jobs::spawn(&core.env, Lane::Replica, ApplyDone::Entries, read);
             self.wait.begin(Need::Job(job), Vec::new());
         }
         entries
@@ -365,7 +367,7 @@ impl Applier {
         match self.txns.judge(state, &entries[0], batch, clock_ms) {
             Ok(Some(judged)) => return Ok(judged),
             Ok(None) => {}
-            Err(read) => return Err(Need::Job(self.txns.job_for(&mut core.jobs, index, read))),
+            Err(read) => return Err(Need::Job(self.txns.job_for(core, index, read))),
         }
 
         // A conditional write needs the current version of each key in its conditions.
@@ -406,7 +408,7 @@ impl Applier {
         match found {
             Ok(tombstones) => Ok(Judged::Tombstones(tombstones)),
             Err(read) => {
-                Err(Need::Job(core.jobs.spawn(JobOwner::of::<SmallRanges>(), Lane::Replica, read)))
+                Err(Need::Job(jobs::spawn(&core.env, Lane::Replica, ApplyDone::RangeKeys, read)))
             }
         }
     }
@@ -455,67 +457,57 @@ impl Applier {
         self.txns.decoded_mut()
     }
 
-    /// Whether the apply step takes the completion of a job with this owner.
-    pub fn owns(owner: JobOwner) -> bool {
-        owner.is::<Self>()
-            || owner.is::<Conditions>()
-            || owner.is::<Txns>()
-            || owner.is::<SmallRanges>()
-            || owner.is::<Splitting>()
-            || owner.is::<History>()
-    }
-
-    /// Takes the completion of a job. Returns the entries with which apply continues.
+    /// Takes the result of the job `id`. Returns the entries with which apply continues.
     pub fn job_done(
         &mut self,
         core: &mut Core,
         step: &mut Step<'_>,
-        owner: JobOwner,
-        done: Completion,
+        id: JobId,
+        done: ApplyDone,
     ) -> Result<Option<Vec<Entry>>, FatalError> {
-        if owner.is::<Conditions>() {
-            return Ok(self.lookup_done(core, step.now, done));
-        }
-        if owner.is::<Txns>() {
-            return Ok(self.txn_read_done(core, step.now, done));
-        }
-        if owner.is::<SmallRanges>() {
-            // A snapshot may have ended the wait.
-            let Some(entries) = self.wait.end(Need::Job(done.id)) else { return Ok(None) };
-            self.small_ranges.add(*done.output.downcast().expect("the output of a slice's read"));
-            return Ok(Some(entries));
-        }
-        if owner.is::<History>() {
-            self.history.job_done(done);
-            return Ok(None);
-        }
-
-        if owner.is::<Splitting>() {
-            let Some(reason) = self.split.job_done(step, done)? else {
-                self.wait.forget_fault();
-                return Ok(None);
-            };
-            if let Some(entries) = self.wait.end(Need::Child) {
-                self.wait.fail(step.now, entries, reason);
+        // A snapshot may have ended the wait for this job.
+        let waiting = self.wait.end(Need::Job(id));
+        match (done, waiting) {
+            (ApplyDone::Versions(found), _) => return Ok(self.lookup_done(core, step.now, found)),
+            (ApplyDone::HistoryFloor(floor), _) => self.history.measured(id, &floor),
+            (ApplyDone::Child(created), _) => match self.split.child_created(step, created)? {
+                None => self.wait.forget_fault(),
+                Some(reason) => {
+                    if let Some(entries) = self.wait.end(Need::Child) {
+                        self.wait.fail(step.now, entries, reason);
+                    }
+                }
+            },
+            // It is kept even if no entry waits for it yet.
+            (ApplyDone::ReadAhead(found), waiting) => {
+                self.txns.keep_read_ahead(core, found);
+                return Ok(waiting.and_then(|entries| self.after_read_ahead(entries)));
             }
-            return Ok(None);
+            (_, None) => {}
+            (ApplyDone::Answers(answers), Some(entries)) => {
+                return Ok(self.txn_read_done(core, step.now, answers, entries));
+            }
+            (ApplyDone::RangeKeys(keys), Some(entries)) => {
+                self.small_ranges.add(keys);
+                return Ok(Some(entries));
+            }
+            // A disk that cannot read back what it has acknowledged is fatal.
+            (ApplyDone::Entries(read), Some(_)) => {
+                return read.map(Some).map_err(|e| FatalError::new("replay of the log", e));
+            }
         }
-
-        // The job has read entries from the log. A snapshot may have ended the wait for them.
-        if self.wait.end(Need::Job(done.id)).is_none() {
-            return Ok(None);
-        }
-
-        // A disk that cannot read back what it has acknowledged is fatal.
-        let read = done.output.downcast::<Result<Vec<Entry>, RaftLogError>>();
-        let read = *read.expect("the replay job's output");
-        read.map(Some).map_err(|e| FatalError::new("replay of the log", e))
+        Ok(None)
     }
 
     /// Handles a finished read of condition keys. Returns the waiting entries if the first one can
     /// now be judged.
-    fn lookup_done(&mut self, core: &mut Core, now: Nanos, done: Completion) -> Option<Vec<Entry>> {
-        let unread = self.conditions.job_done(done);
+    fn lookup_done(
+        &mut self,
+        core: &mut Core,
+        now: Nanos,
+        found: KeyVersions,
+    ) -> Option<Vec<Entry>> {
+        let unread = self.conditions.add(found);
         let entries = self.wait.end(Need::ConditionKeys)?;
         if self.conditions.can_judge(core, &entries[0]) {
             self.wait.forget_fault();
@@ -542,16 +534,12 @@ impl Applier {
         &mut self,
         core: &mut Core,
         now: Nanos,
-        done: Completion,
+        answers: Result<Answers, ReadFault>,
+        entries: Vec<Entry>,
     ) -> Option<Vec<Entry>> {
-        // The result of a read-ahead is kept even if no entry waits for it yet.
-        let entries = self.wait.end(Need::Job(done.id));
-        let own_read = self.txns.read_ahead_done(core, done);
-        let entries = entries?;
-
-        // The job was started for the waiting entry, and was not a read-ahead.
-        if let Some(done) = own_read {
-            if let Err(fault) = self.txns.read_done(done) {
+        match answers {
+            Ok(answers) => self.txns.add_answers(answers),
+            Err(fault) => {
                 // A retry changes nothing, so it needs no outcome to be applied.
                 let Entry { index, payload, .. } = &entries[0];
                 if core.replicated.repeated(*index, &BatchRef::of_valid(payload)).is_none() {
@@ -561,9 +549,12 @@ impl Applier {
                 core.read_faults.met(now, &fault.to_string());
                 self.txns.unreadable_retry = *index;
             }
-            return Some(entries);
         }
+        Some(entries)
+    }
 
+    /// Returns the entries that have waited for a job that reads ahead, if apply can continue.
+    fn after_read_ahead(&mut self, entries: Vec<Entry>) -> Option<Vec<Entry>> {
         // An entry with many keys needs several jobs. It is judged again after the last one.
         if let Some(job) = self.txns.job_ahead_of(entries[0].index) {
             self.wait.begin(Need::Job(job), entries);

@@ -22,14 +22,14 @@ use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::moved_keys::MovedKeys;
 use crate::replica::disk::region_dirs::{self, HomeError, NewChild};
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::{self, ApplyDone};
 use crate::replica::step::Step;
 use crate::{Action, FatalError, Identity};
 use beachdb_base::limits::RECOVERED_TERM_STEP;
 use beachdb_base::region::{KeysChange, Split};
 use beachdb_base::txn::Change;
 use beachdb_base::{LogIndex, Nanos, Term};
-use beachdb_env::{Completion, Lane};
+use beachdb_env::Lane;
 use beachdb_raft::LogView;
 
 /// For this many election timeouts, the child's first leader campaigns once per heartbeat. The
@@ -131,17 +131,16 @@ impl Splitting {
         self.is_waiting()
     }
 
-    /// Takes the completion of the job. Returns why apply is stuck, if the job has failed.
-    pub fn job_done(
+    /// Takes the result of the job. Returns why apply is stuck, if the job has failed.
+    pub fn child_created(
         &mut self,
         step: &mut Step<'_>,
-        done: Completion,
+        created: Result<(), HomeError>,
     ) -> Result<Option<String>, FatalError> {
-        let created = done.output.downcast::<Result<(), HomeError>>().expect("a split's output");
         let waiting = self.waiting.as_ref().expect("a split waits for its job");
         let region = waiting.split.birth.child.id;
         let index = waiting.at.0;
-        match *created {
+        match created {
             Ok(()) => {
                 let ms = step.now.since(waiting.began) / 1_000_000;
                 log::info!("split: done region={region} entry={index} ms={ms}");
@@ -222,7 +221,7 @@ impl Splitting {
             }
             region_dirs::create_child(&env, &root, &child)
         };
-        core.jobs.spawn(JobOwner::of::<Self>(), Lane::Flush, create);
+        jobs::spawn(&core.env, Lane::Flush, ApplyDone::Child, create);
     }
 
     /// Lets the first leader of a new child campaign early. Called before Raft's tick.

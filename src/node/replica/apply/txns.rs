@@ -21,12 +21,10 @@
 use super::change_buffer::ChangeBuffer;
 use super::decoded::DecodedTxns;
 use super::lease_rights::LeaseRights;
-use crate::ReadFault;
 use crate::replica::apply::txn_facts::stale_attachments::StaleAttachments;
 use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFacts};
 use crate::replica::core::Core;
-use crate::replica::jobs::JobOwner;
-use crate::replica::jobs::OwnedJobs;
+use crate::replica::jobs::{self, ApplyDone};
 use crate::replica::machine::Machine;
 use crate::replica::rows::{Judged, Outcome, Replicated};
 use crate::types::FEATURE_LEASE_RIGHTS;
@@ -37,7 +35,8 @@ use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, Op, kind};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::{CompareTarget, Txn, TxnOp, TxnRefusal};
 use beachdb_engine::AheadKey;
-use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_engine::TableVersions;
+use beachdb_env::{JobId, Lane};
 use beachdb_raft::Entry;
 use std::collections::VecDeque;
 
@@ -284,9 +283,9 @@ impl Txns {
         while self.ahead.is_none()
             && let Some((first, keys)) = self.next_keys(applied)
         {
-            let job = core.machine.read_ahead(keys);
-            self.ahead = job
-                .map(|job| (core.jobs.submit(JobOwner::of::<Self>(), Lane::Replica, job), first));
+            let Some(read) = core.machine.read_ahead(keys) else { continue };
+            let job = jobs::spawn(&core.env, Lane::Replica, ApplyDone::ReadAhead, || read.run());
+            self.ahead = Some((job, first));
         }
     }
 
@@ -297,28 +296,16 @@ impl Txns {
 
     /// The job that the entry at `index` waits for. A job that reads ahead comes first, because it
     /// serves many entries at once.
-    pub fn job_for(&self, jobs: &mut OwnedJobs, index: LogIndex, read: ReadAnswers) -> JobId {
-        self.job_ahead_of(index).unwrap_or_else(|| {
-            let job = Box::new(move || Box::new(read()) as JobOutput);
-            jobs.submit(JobOwner::of::<Self>(), Lane::Replica, job)
-        })
+    pub fn job_for(&self, core: &Core, index: LogIndex, read: ReadAnswers) -> JobId {
+        let own = || jobs::spawn(&core.env, Lane::Replica, ApplyDone::Answers, read);
+        self.job_ahead_of(index).unwrap_or_else(own)
     }
 
-    /// Takes the completion of the job that reads ahead. Returns any other completion.
-    pub fn read_ahead_done(&mut self, core: &mut Core, done: Completion) -> Option<Completion> {
-        if self.ahead.take_if(|(job, _)| *job == done.id).is_none() {
-            return Some(done);
-        }
-        core.machine.keep_read_ahead(done.output);
+    /// The job that reads ahead is done.
+    pub fn keep_read_ahead(&mut self, core: &mut Core, found: TableVersions) {
+        self.ahead = None;
+        core.machine.keep_read_ahead(found);
         self.read_next_keys(core);
-        None
-    }
-
-    /// Takes the completion of the read that the next entry waits for.
-    pub fn read_done(&mut self, done: Completion) -> Result<(), ReadFault> {
-        let answers = done.output.downcast::<Result<Answers, ReadFault>>();
-        self.add_answers((*answers.expect("the output of a transaction's read"))?);
-        Ok(())
     }
 
     pub fn add_answers(&mut self, answers: Answers) {

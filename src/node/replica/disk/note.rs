@@ -9,8 +9,8 @@
 
 use crate::identity;
 use crate::replica::Replica;
-use crate::replica::jobs::JobOwner;
-use beachdb_env::{Completion, Disk, IoResult, Lane, OpenMode};
+use crate::replica::jobs::{self, Done};
+use beachdb_env::{Disk, IoResult, Lane, OpenMode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -80,15 +80,14 @@ pub(crate) fn write<T: Note>(replica: &Replica, note: T) -> IoResult<()> {
     writer(replica, note)()
 }
 
-/// Replaces the note in a job. The feature `Owner` passes its completion to [`report`].
-pub(crate) fn write_later<Owner: 'static, T: Note>(replica: &mut Replica, note: T) {
-    let job = writer(replica, note);
-    replica.jobs().spawn(JobOwner::of::<Owner>(), Lane::Maintenance, job);
+/// Replaces the note in a job.
+pub(crate) fn write_later<T: Note>(replica: &Replica, note: T) {
+    jobs::spawn(replica.env(), Lane::Maintenance, Done::NoteWritten, writer(replica, note));
 }
 
 /// Logs the failure of a job. The next change of the note writes it again.
-pub(crate) fn report(done: Completion) {
-    if let Err(error) = *done.output.downcast::<IoResult<()>>().expect("the job's output") {
+pub(crate) fn report(result: IoResult<()>) {
+    if let Err(error) = result {
         log::warn!("cluster: cannot update a file error={:?}", error.to_string());
     }
 }

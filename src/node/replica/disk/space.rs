@@ -55,7 +55,7 @@ use super::data_dir::{LiveFiles, may_come_from_loss};
 use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::data_dir::{DataDir, DirReport};
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::{self, Done};
 use crate::replica::raft::unapplied_entries;
 use crate::{Action, FatalError};
 use beachdb_base::batch::BatchRef;
@@ -63,7 +63,7 @@ use beachdb_base::recorder::TraceEvent;
 use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_engine::WriteRoom;
-use beachdb_env::{Completion, Disk, IoResult, JobId, Lane, Reserve};
+use beachdb_env::{Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::message::Append;
 use beachdb_raft::{Entry, IoId};
 use beachdb_raft::{LogStore, LogView};
@@ -166,7 +166,7 @@ fn memtable_bytes(core: &Core) -> u64 {
 }
 
 /// The result of the job that runs every second.
-struct Check {
+pub(crate) struct Check {
     free: IoResult<Free>,
     data_dir: Option<DirReport>,
 }
@@ -534,7 +534,7 @@ impl Space {
             let data_dir = look.map(|look| look.run(&*disk));
             Check { free: Free::measure(&*disk, &dir), data_dir }
         };
-        self.check = Some(core.jobs.spawn(JobOwner::of::<Self>(), Lane::Maintenance, job));
+        self.check = Some(jobs::spawn(&core.env, Lane::Maintenance, Done::Space, job));
     }
 
     /// Whether writes that need space are refused. Reads and deletes continue.
@@ -546,21 +546,25 @@ impl Space {
             || self.data_dir.lost().is_some()
     }
 
-    /// Takes the completion of the measurement. Returns `false` for one that a newer check has
-    /// replaced: it may describe the directory as it was before a failure.
-    pub fn job_done(&mut self, core: &mut Core, now: Nanos, done: Completion) -> bool {
-        if self.check.take_if(|id| *id == done.id).is_none() {
-            return false;
+    /// Takes the result of the job `id`. One that a newer check has replaced does not count: it may
+    /// describe the directory as it was before a failure.
+    pub fn checked(&mut self, core: &mut Core, now: Nanos, id: JobId, check: Check) {
+        if self.check.take_if(|job| *job == id).is_some() {
+            self.take_check(core, now, check);
+            self.data_dir.end_suspicion(now);
         }
+    }
+
+    fn take_check(&mut self, core: &mut Core, now: Nanos, check: Check) {
         self.next_check = now.plus(CHECK_EVERY_NS);
         self.was_checked = true;
-        let check = *done.output.downcast::<Check>().expect("the space job's output");
+
         if let Some(report) = check.data_dir {
             self.data_dir.checked(core, report);
         }
         if self.data_dir.is_in_doubt() {
             self.note_read_only(core, now);
-            return true;
+            return;
         }
         match check.free {
             Ok(free) => {
@@ -585,7 +589,6 @@ impl Space {
         let is_short = self.drops_history(core);
         core.machine.set_short_of_space(is_short);
         self.note_read_only(core, now);
-        true
     }
 
     /// Records in the trace that the node has stopped or resumed accepting puts.

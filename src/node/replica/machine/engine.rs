@@ -18,7 +18,7 @@ use beachdb_engine::{
     FileSnapshot, FrozenSize, Get, GetJob, GetVersioned, InstallFault, JobOutcome, Pressure, Scan,
     ScanOptions, ScanSlice, Scrub, SnapshotFiles, StallReason, VersionedValue, WriteRoom,
 };
-use beachdb_env::{Completion, IoError, Job, JobOutput};
+use beachdb_env::{Completion, IoError};
 use beachdb_proto::ScanEntry;
 use beachdb_raft::message::SnapshotMeta;
 use beachdb_wal::LogKind;
@@ -253,13 +253,12 @@ impl Prefetcher for EngineMachine {
         self.engine.has_tables()
     }
 
-    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job> {
-        let job = self.engine.read_ahead(keys)?;
-        Some(Box::new(move || Box::new(job.run())))
+    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<beachdb_engine::ReadAhead> {
+        self.engine.read_ahead(keys)
     }
 
-    fn keep_read_ahead(&mut self, found: JobOutput) {
-        self.engine.keep_read_ahead(*found.downcast().expect("the output of a read ahead"));
+    fn keep_read_ahead(&mut self, found: beachdb_engine::TableVersions) {
+        self.engine.keep_read_ahead(found);
     }
 }
 

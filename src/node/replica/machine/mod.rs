@@ -31,7 +31,7 @@ use beachdb_engine::{
     AheadKey, Applied, CountSlice, EngineStats, FrozenSize, Pressure, ReadExtent, Scrub,
     StallReason, VersionedValue, WriteRoom,
 };
-use beachdb_env::{Completion, Job, JobOutput};
+use beachdb_env::Completion;
 use beachdb_raft::message::SnapshotMeta;
 use bytes::Bytes;
 use std::any::Any;
@@ -152,9 +152,9 @@ pub trait Prefetcher {
     /// The job that looks up keys which are needed soon; `None` if there is nothing to read. Its
     /// output goes to [`Prefetcher::keep_read_ahead`]. It reports no errors, because the later
     /// lookups do.
-    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job>;
+    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<beachdb_engine::ReadAhead>;
     /// Takes the output of such a job.
-    fn keep_read_ahead(&mut self, found: JobOutput);
+    fn keep_read_ahead(&mut self, found: beachdb_engine::TableVersions);
 }
 
 /// Which old versions the machine keeps.

@@ -1,4 +1,4 @@
-//! [`Fetches`]: reads old entries for followers. [`raft::Action::Fetch`] becomes a job in
+//! Reads old entries for followers. [`raft::Action::Fetch`] becomes a job in
 //! [`Lane::Replica`], and its result becomes a [`raft::Event::Fetched`].
 //!
 //! The log can read back only durable entries. It does not distinguish entries that have left
@@ -9,17 +9,17 @@
 //! snapshot, which contains them.
 
 use crate::replica::core::Core;
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::{self, Done};
 use crate::replica::snapshots::log_retention::LogRetention;
 use crate::replica::snapshots::send::Sender;
 use crate::replica::step::Step;
 use beachdb_base::{LogIndex, ReplicaId};
-use beachdb_env::{Completion, JobId, Lane};
+use beachdb_env::Lane;
 use beachdb_raft as raft;
 use beachdb_raft::{Entry, IoId, Persist, Role};
 use beachdb_raft::{LogStore, LogView};
 use beachdb_raft_log::RaftLogError;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The end of the durable part of the present log.
 #[derive(Debug)]
@@ -74,60 +74,48 @@ impl Durable {
 
 /// A fetch in flight.
 #[derive(Clone, Copy, Debug)]
-struct Fetch {
+pub(crate) struct Fetch {
     to: ReplicaId,
     session: u64,
     lo: LogIndex,
 }
 
-/// The fetches in flight. Raft asks for one at a time for each follower.
-#[derive(Debug, Default)]
-pub(crate) struct Fetches(BTreeMap<JobId, Fetch>);
-
-impl Fetches {
-    /// Raft wants these entries for a follower.
-    pub fn begin(
-        &mut self,
-        core: &mut Core,
-        step: &mut Step<'_>,
-        durable: &Durable,
-        (to, session): (ReplicaId, u64),
-        (lo, hi): (LogIndex, LogIndex),
-        max_bytes: usize,
-    ) {
-        let end = hi.min(durable.to());
-        if lo < core.log.first_index() || end < lo {
-            let entries = core.log.entries(lo, hi, max_bytes);
-            step.tell_raft(raft::Event::Fetched { to, session, entries });
-            return;
-        }
-        let read = core.log.read_job(lo, end, max_bytes);
-        let job = core.jobs.spawn(JobOwner::of::<Self>(), Lane::Replica, read);
-        self.0.insert(job, Fetch { to, session, lo });
-    }
-
-    /// Takes the completion of a fetch.
-    pub fn job_done(
-        &mut self,
-        core: &mut Core,
-        step: &mut Step<'_>,
-        sender: &mut Sender,
-        done: Completion,
-    ) {
-        let Fetch { to, session, lo } = self.0.remove(&done.id).expect("every fetch is kept");
-        let read = *done
-            .output
-            .downcast::<Result<Vec<Entry>, RaftLogError>>()
-            .expect("the output of a read of the log");
-        let entries = match read {
-            Ok(entries) => Some(entries),
-            Err(e) => {
-                unreadable(core, step, sender, lo, to, &e);
-                None
-            }
-        };
+/// Raft wants these entries for a follower.
+pub(crate) fn begin(
+    core: &mut Core,
+    step: &mut Step<'_>,
+    durable: &Durable,
+    (to, session): (ReplicaId, u64),
+    (lo, hi): (LogIndex, LogIndex),
+    max_bytes: usize,
+) {
+    let end = hi.min(durable.to());
+    if lo < core.log.first_index() || end < lo {
+        let entries = core.log.entries(lo, hi, max_bytes);
         step.tell_raft(raft::Event::Fetched { to, session, entries });
+        return;
     }
+    let read = core.log.read_job(lo, end, max_bytes);
+    let fetch = Fetch { to, session, lo };
+    jobs::spawn(&core.env, Lane::Replica, move |read| Done::Fetched(fetch, read), read);
+}
+
+/// The job of a fetch is done.
+pub(crate) fn end(
+    core: &mut Core,
+    step: &mut Step<'_>,
+    sender: &mut Sender,
+    Fetch { to, session, lo }: Fetch,
+    read: Result<Vec<Entry>, RaftLogError>,
+) {
+    let entries = match read {
+        Ok(entries) => Some(entries),
+        Err(e) => {
+            unreadable(core, step, sender, lo, to, &e);
+            None
+        }
+    };
+    step.tell_raft(raft::Event::Fetched { to, session, entries });
 }
 
 /// The entries from `lo` on were not read. Unless they were released normally, a snapshot must

@@ -30,7 +30,7 @@
 use crate::replica::apply::split::Splitting;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::{self, Done};
 use crate::replica::machine::{SinkFault, SnapshotSink};
 use crate::replica::pace::Meter;
 use crate::replica::step::Step;
@@ -40,7 +40,7 @@ use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::MAX_SNAPSHOT_BODY_BYTES;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
-use beachdb_env::{Completion, JobId, Lane};
+use beachdb_env::{JobId, Lane};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply};
 use bytes::Bytes;
@@ -381,7 +381,7 @@ impl Receiver {
         if let Some(data) = incoming.queue.pop_front() {
             let len = data.len() as u64;
             let write = incoming.sink.write(incoming.written, data);
-            let job = core.jobs.spawn(JobOwner::of::<Self>(), Lane::Maintenance, write);
+            let job = jobs::spawn(&core.env, Lane::Maintenance, Done::PieceWritten, write);
             incoming.writing = Some((job, len));
         } else if incoming.is_complete() {
             self.install_received(core, step, split);
@@ -389,20 +389,21 @@ impl Receiver {
     }
 
     /// Handles a finished write: acknowledges its chunk, and starts the next write.
-    pub fn job_done(
+    pub fn piece_written(
         &mut self,
         core: &mut Core,
         step: &mut Step<'_>,
         split: &Splitting,
-        done: Completion,
+        job: JobId,
+        result: Result<(), SinkFault>,
     ) {
         // The write of an abandoned transfer needs no further action.
         let Some(incoming) = &mut self.incoming else { return };
-        let Some((_, len)) = incoming.writing.take_if(|(job, _)| *job == done.id) else { return };
+        let Some((_, len)) = incoming.writing.take_if(|(it, _)| *it == job) else { return };
 
         let id = incoming.id;
         let session = incoming.session;
-        match *done.output.downcast::<Result<(), SinkFault>>().expect("a write's output") {
+        match result {
             Ok(()) => {
                 incoming.written += len;
                 debug_assert!(incoming.written <= incoming.accepted);

@@ -36,7 +36,7 @@
 
 use super::log_retention::LogRetention;
 use crate::replica::core::Core;
-use crate::replica::jobs::JobOwner;
+use crate::replica::jobs::{self, Done};
 use crate::replica::machine::SnapshotSource;
 use crate::replica::pace::{Meter, Pace};
 use crate::replica::step::Step;
@@ -45,7 +45,7 @@ use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::SNAPSHOT_WINDOW_CHUNKS;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
-use beachdb_env::{Completion, JobId, Lane};
+use beachdb_env::{JobId, Lane};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotOutcome, SnapshotReply};
 use beachdb_raft::{FollowerStatus, ProgressState, Role};
@@ -157,12 +157,8 @@ pub(crate) struct Sender {
     turns: u64,
     transfers: BTreeMap<ReplicaId, Transfer>,
     waiting: BTreeMap<ReplicaId, Waiting>,
-    /// Reads in progress, even if their result is no longer needed.
-    reads: BTreeMap<JobId, ReplicaId>,
     /// Followers whose last transfer failed, until one succeeds.
     rests: BTreeMap<ReplicaId, Rest>,
-    /// The running checks of this node's own sstables.
-    checks: BTreeSet<JobId>,
     /// One of them found damage, and no other node was asked to lead since.
     has_damage: bool,
     names: u64,
@@ -349,11 +345,15 @@ impl Sender {
             }
             let len = piece.min(transfer.bytes() - transfer.next);
             let read = transfer.source.read(transfer.next, len as usize);
-            let job = core.jobs.spawn(JobOwner::of::<Self>(), Lane::Replica, read);
+            let job = jobs::spawn(
+                &core.env,
+                Lane::Replica,
+                move |piece| Done::PieceRead(to, piece),
+                read,
+            );
             transfer.reading = Some(job);
             self.turns += 1;
             transfer.turn = self.turns;
-            self.reads.insert(job, to);
             self.pace.take(now, len);
         }
     }
@@ -375,24 +375,29 @@ impl Sender {
         }
     }
 
-    /// Takes the completion of a piece's read, or of a check.
-    pub fn job_done(&mut self, core: &mut Core, step: &mut Step<'_>, done: Completion) {
-        if self.checks.remove(&done.id) {
-            let checked = done.output.downcast::<io::Result<()>>().expect("a check's output");
-            if let Err(e) = *checked {
-                core.read_faults.met(step.now, &e.to_string());
-                self.has_damage = core.raft.role() == Role::Leader;
-            }
-            return;
+    /// The check of a piece is done.
+    pub fn piece_checked(&mut self, core: &mut Core, now: Nanos, result: io::Result<()>) {
+        if let Err(e) = result {
+            core.read_faults.met(now, &e.to_string());
+            self.has_damage = core.raft.role() == Role::Leader;
         }
-        let to = self.reads.remove(&done.id).expect("every read is kept");
+    }
+
+    /// The job `id` has read a piece for `to`.
+    pub fn piece_read(
+        &mut self,
+        core: &mut Core,
+        step: &mut Step<'_>,
+        id: JobId,
+        to: ReplicaId,
+        read: io::Result<(Bytes, u32)>,
+    ) {
         let transfer = self.transfers.get_mut(&to);
-        let wanted = transfer.filter(|transfer| transfer.reading == Some(done.id));
+        let wanted = transfer.filter(|transfer| transfer.reading == Some(id));
         // The read of a transfer that has ended needs no further action.
         let Some(transfer) = wanted else { return };
         transfer.reading = None;
-        let read = done.output.downcast::<io::Result<(Bytes, u32)>>().expect("a piece's output");
-        match *read {
+        match read {
             Ok((data, crc)) => {
                 transfer.sent.note(step.now, data.len() as u64);
                 self.counters.bytes += data.len() as u64;
@@ -484,7 +489,7 @@ impl Sender {
     fn check_sstables(&mut self, core: &mut Core, transfer: &Transfer) {
         let len = (transfer.next - transfer.acked) as usize + core.config.snapshot_chunk_bytes;
         let check = transfer.source.check(transfer.acked, len);
-        self.checks.insert(core.jobs.spawn(JobOwner::of::<Self>(), Lane::Read, check));
+        jobs::spawn(&core.env, Lane::Read, Done::PieceChecked, check);
     }
 
     /// Called every tick: continues transfers that the pace delayed, asks silent receivers for

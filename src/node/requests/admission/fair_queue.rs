@@ -111,10 +111,6 @@ impl<K: Ord + Copy, Q: Default> Level<K, Q> {
         });
         !self.members.is_empty()
     }
-
-    fn queues(&self) -> impl Iterator<Item = &Q> {
-        self.members.values().map(|(_, queue)| queue)
-    }
 }
 
 /// Items that wait, grouped by user, read size, and connection. The least charged group is served
@@ -157,12 +153,18 @@ impl<T> FairQueue<T> {
 
     /// The next item that is small, or whose requester has room.
     pub fn pop_within(&mut self, room: &impl Room) -> Option<T> {
-        self.pop_of(self.next(|user, size, conn| room.has_room(user, size, conn))?)
+        self.pop_of(self.next_within(room)?)
     }
 
     /// Whether [`FairQueue::pop_within`] would return an item.
     pub fn has_next_within(&self, room: &impl Room) -> bool {
-        self.next(|user, size, conn| room.has_room(user, size, conn)).is_some()
+        self.next_within(room).is_some()
+    }
+
+    /// The requester of that item.
+    #[inline]
+    pub fn next_within(&self, room: &impl Room) -> Option<Requester> {
+        self.next(|user, size, conn| room.has_room(user, size, conn))
     }
 
     #[inline]
@@ -185,7 +187,8 @@ impl<T> FairQueue<T> {
         None
     }
 
-    fn pop_of(&mut self, (user, size, conn): Requester) -> Option<T> {
+    /// The next item of a requester.
+    pub fn pop_of(&mut self, (user, size, conn): Requester) -> Option<T> {
         let take = |items: &mut VecDeque<T>| Some((items.pop_front()?, items.is_empty()));
         let (item, _) = self
             .users
@@ -194,20 +197,15 @@ impl<T> FairQueue<T> {
         Some(item)
     }
 
-    /// Removes and returns the items for which `is_meant` returns true.
-    pub fn take_if(&mut self, mut is_meant: impl FnMut(&T) -> bool) -> Vec<T> {
-        let mut taken = Vec::new();
-        let mut take_from = |items: &mut VecDeque<T>| {
-            if items.iter().any(&mut is_meant) {
-                let (meant, others) = items.drain(..).partition(&mut is_meant);
-                *items = others;
-                taken.extend(meant);
-            }
+    /// Keeps only the items for which `is_wanted` returns true.
+    pub fn retain(&mut self, is_wanted: impl Fn(&T) -> bool) {
+        self.len = 0;
+        let mut retain = |items: &mut VecDeque<T>| {
+            items.retain(&is_wanted);
+            self.len += items.len();
             !items.is_empty()
         };
-        self.users.retain(|sizes| sizes.retain(|connections| connections.retain(&mut take_from)));
-        self.len -= taken.len();
-        taken
+        self.users.retain(|sizes| sizes.retain(|connections| connections.retain(&mut retain)));
     }
 
     /// Charges the bytes that an item has cost. This delays the other items of its connection,
@@ -217,11 +215,6 @@ impl<T> FairQueue<T> {
         if let Some(connections) = sizes.and_then(|sizes| sizes.charge(size, bytes)) {
             connections.charge(conn, bytes);
         }
-    }
-
-    /// All items, not in the order of service.
-    pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.users.queues().flat_map(Level::queues).flat_map(Level::queues).flatten()
     }
 }
 
@@ -253,7 +246,9 @@ mod tests {
         assert_eq!(serve(&mut queue, 3), [100, 101, 102]);
         add(&mut queue, (2, 7), 500, 10);
         assert_eq!(serve(&mut queue, 500), [7; 500], "together they cost less than one large item");
-        assert_eq!((queue.len(), queue.iter().count()), (1_997, 1_997));
+        assert_eq!(queue.len(), 1_997);
+        queue.retain(|_| true);
+        assert_eq!(queue.len(), 1_997, "counted again");
         assert_eq!(serve(&mut queue, 2_000).len(), 1_997);
         assert!(queue.is_empty() && queue.users.members.is_empty() && queue.users.order.is_empty());
     }
@@ -313,7 +308,9 @@ mod tests {
         assert!(!queue.has_next_within(&AllBut(1)) && queue.has_next_within(&AllBut(2)));
 
         for bytes in [2 << 20, 1 << 20] {
-            assert_eq!(queue.take_if(|item| item.1 == bytes).len(), 1);
+            let before = queue.len();
+            queue.retain(|item| item.1 != bytes);
+            assert_eq!(queue.len(), before - 1);
         }
         assert!(queue.is_empty() && queue.users.order.is_empty());
     }

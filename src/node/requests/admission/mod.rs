@@ -1,10 +1,9 @@
-//! [`Admission`]: the admission policy. It decides which requests are admitted, which ones wait,
-//! and when each one is answered.
+//! [`Admission`]: the admission policy. It decides which requests are admitted.
 //!
 //! An overloaded server that accepts every request builds a queue so long that clients give up
 //! before their replies arrive. Admission refuses the excess early with `BUSY`, which costs little.
-//! An admitted request gets a [`Ticket`]. The request itself waits elsewhere in the node; the
-//! *queue* in this module only counts the tickets and their memory.
+//! An admitted request gets a [`Reservation`]. The request itself is in the [table](super::table);
+//! the *queue* in this module only counts the reservations and their memory.
 //!
 //! - The queue has limits on requests, bytes, and the expected wait ([`service_rate`]).
 //! - A user with many requests is refused before one with few ([`shares`]).
@@ -17,9 +16,6 @@
 //! `docs/internals/overload.md` describes what a client observes.
 //!
 //! Invariants:
-//! - Every admitted request has one [`Ticket`], is answered at most once, and leaves the queue
-//!   exactly once ([`Admission::finish`], [`Admission::forget`]). A write whose deadline passes
-//!   after it was proposed is answered before it leaves.
 //! - The queue never holds more than the configured requests and bytes. Further requests get `BUSY`
 //!   and a time to retry, which follows from the measured service rate. Operator requests and lease
 //!   renewals may fill the queue to twice these limits.
@@ -37,14 +33,10 @@
 //!   Operator requests are never refused for their expected wait. Their time does not count for
 //!   others, because a checkpoint may take minutes. The same holds for renewals, because overload
 //!   must not end leases.
-//! - No two unanswered requests of a connection have the same id, and none of a closed connection
-//!   is answered.
 //! - Watches are not in the queue, because they wait for changes and not for the node. They have
 //!   limits of their own, and neither their number nor their time affects other requests.
 
-use crate::Action;
-use crate::replica::apply::decoded::DecodedTxn;
-use crate::requests::admission::fair_queue::{Requester, UserId};
+use crate::requests::admission::fair_queue::UserId;
 use crate::requests::reads::size::ReadSize;
 use crate::{Origin, Outcomes};
 use beachdb_base::Nanos;
@@ -52,9 +44,10 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_proto as proto;
-use beachdb_proto::{Cause, Command, Refusal, Reply, found_bytes};
+use beachdb_proto::{Cause, Command, Refusal};
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
-use std::sync::Arc;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
 pub mod access;
 pub mod fair_queue;
@@ -65,7 +58,6 @@ mod reply_memory;
 pub mod service_rate;
 pub mod session_pace;
 pub mod shares;
-mod unanswered;
 mod watch_places;
 
 use access::Caller;
@@ -74,7 +66,6 @@ use reply_memory::ReplyMemory;
 use service_rate::{RETRY_AFTER_MS_MAX, ServiceRate, WINDOW_NS, Wait};
 use session_pace::SessionPace;
 use shares::Shares;
-use unanswered::Unanswered;
 use watch_places::{Holder, Places, WatchPlaces};
 
 /// The longest expected wait with which a request is admitted while `STANDING_QUEUE_REQUESTS` of
@@ -87,10 +78,6 @@ const STANDING_QUEUE_REQUESTS: usize = 1_024;
 /// The same limit for writes: twice what one connection can have in flight, so that one client that
 /// imports a file on a slow disk does not block others.
 const STANDING_QUEUE_WRITES: usize = 2 * MAX_CONNECTION_IN_FLIGHT;
-
-/// The shortest time between two scans for passed deadlines. A request may expire this much too
-/// late, but the scans cost little.
-const EXPIRY_SCAN_NS: u64 = 5_000_000;
 
 // The indexes of the queues.
 const GET_QUEUE: usize = 0;
@@ -106,66 +93,115 @@ const SHORT_REQUEST_BYTES: usize = 1 << 10;
 /// The reserve for short requests is the queue's byte limit divided by this number.
 const SHORT_FRACTION: usize = 16;
 
-/// One admitted request.
-#[derive(Clone, Debug)]
-pub(crate) struct Ticket {
-    /// Distinguishes this request from a later one that reuses its request id.
-    number: u64,
-    pub origin: Origin,
-    pub user: UserId,
-    pub opcode: Opcode,
-    /// The memory that it holds.
-    bytes: usize,
-    /// The size of a read that has had to wait.
-    size: Option<ReadSize>,
-    pub deadline: Nanos,
-    pub admitted_at: Nanos,
-    /// The time that it has spent in each stage so far.
-    pub path: Breakdown,
+/// What a request takes from the limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Claim {
+    /// Its memory, in its decoded form.
+    pub bytes: usize,
+    /// The size of a read. It is needed while [`Admission::has_many_large_reads`].
+    pub size: Option<ReadSize>,
     /// The number of range deletes in a write.
-    range_deletes: usize,
-    /// A transaction with changes, without the values of its puts.
-    pub txn: Option<Arc<DecodedTxn>>,
+    pub range_deletes: usize,
+    /// A watch that does not wait.
+    pub is_poll: bool,
 }
 
-impl Ticket {
-    /// The answer to a request whose deadline passed, with what is known about its effect.
-    pub fn expired(&self, now: Nanos, effect: proto::Effect) -> Refusal {
-        let late_ms = now.since(self.deadline) / 1_000_000;
-        let message = match effect {
-            proto::Effect::Unknown => {
-                "the deadline passed before the write was committed; it may still be applied"
-            }
-            proto::Effect::Applied => {
-                "the transaction was applied, but the deadline passed before its result was read"
-            }
-            _ => "the deadline passed while the request was queued",
-        };
-        Refusal::new(ErrorCode::DeadlineExceeded, effect, format!("{message} ({late_ms} ms late)"))
+impl Claim {
+    /// For a request that holds its bytes as they have arrived.
+    pub fn of(arrival: &Arrival) -> Self {
+        Self { bytes: arrival.bytes, ..Self::default() }
     }
+}
 
-    /// The request as it was admitted.
-    pub const fn arrival(&self) -> Arrival {
-        let Self { origin, user, opcode, deadline, admitted_at, bytes, .. } = *self;
-        Arrival { origin, user, opcode, deadline, received_at: admitted_at, bytes }
-    }
+/// The sum of all reservations, and the speed at which they return.
+#[derive(Debug)]
+struct Load {
+    requests: usize,
+    bytes: usize,
+    shares: Shares,
+    watches: WatchPlaces,
+    range_deletes: usize,
+    /// Grants of leases.
+    grants: usize,
+    rate: ServiceRate,
+    /// The length and speed of each queue, indexed by [`queue_of`].
+    waits: [Wait; QUEUES],
+}
 
-    pub const fn caller(&self) -> Caller {
-        Caller { conn: self.origin.conn, user: self.user }
-    }
+/// The share of the limits that one request holds. It returns when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    load: Rc<RefCell<Load>>,
+    user: UserId,
+    conn: u64,
+    opcode: Opcode,
+    bytes: usize,
+    range_deletes: usize,
+    /// The size of a read that has had to wait.
+    size: Cell<Option<ReadSize>>,
+    is_served: Cell<bool>,
+}
 
-    /// Its place in a fair queue.
-    pub fn requester(&self) -> Requester {
-        (self.user, self.size.unwrap_or_default(), self.origin.conn)
+impl Reservation {
+    pub const fn size(&self) -> Option<ReadSize> {
+        self.size.get()
     }
 
     const fn queue(&self) -> usize {
-        queue_of(self.opcode, self.size)
+        queue_of(self.opcode, self.size())
     }
 
-    /// The error for a request that was admitted, but has had no effect.
-    pub fn refusal(&self, code: ErrorCode, message: impl Into<String>) -> Refusal {
-        Refusal::new(code, proto::Effect::refused(self.opcode), message)
+    /// A read has to wait. Estimates its size, unless that is known, and moves it to the queue of
+    /// this size.
+    pub fn classify(&self, estimate: impl FnOnce() -> ReadSize) -> ReadSize {
+        if let Some(size) = self.size() {
+            return size;
+        }
+
+        let size = estimate();
+        let from = self.queue();
+        self.size.set(Some(size));
+        let to = self.queue();
+
+        let load = &mut *self.load.borrow_mut();
+        load.waits[from].queued -= 1;
+        load.waits[to].queued += 1;
+        load.shares.remove(self.user, from, self.bytes);
+        load.shares.add(self.user, to, self.bytes);
+        size
+    }
+
+    /// The request has cost almost nothing, so it does not count towards the service rate.
+    pub fn skip(&self) {
+        self.is_served.set(false);
+    }
+
+    /// The request was answered after it had waited for `ns`.
+    pub fn answered(&self, now: Nanos, ns: u64) {
+        if !is_privileged(self.opcode) && self.opcode != Opcode::Watch {
+            self.load.borrow_mut().waits[self.queue()].answered(now, ns);
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let load = &mut *self.load.borrow_mut();
+        if self.opcode == Opcode::Watch {
+            return load.watches.remove(Holder::of(self.user, self.conn), self.bytes);
+        }
+
+        let queue = self.queue();
+        load.requests -= 1;
+        load.grants -= usize::from(self.opcode == Opcode::LeaseGrant);
+        load.bytes -= self.bytes;
+        load.shares.remove(self.user, queue, self.bytes);
+        load.range_deletes -= self.range_deletes;
+        load.waits[queue].queued -= 1;
+        if self.is_served.get() {
+            load.rate.served(self.bytes);
+            load.waits[queue].finished += 1;
+        }
     }
 }
 
@@ -309,7 +345,7 @@ impl Arrival {
     }
 
     /// The request's time from its arrival until `now`, by stage.
-    fn path(&self, now: Nanos) -> Breakdown {
+    pub fn path(&self, now: Nanos) -> Breakdown {
         let mut path = Breakdown::begun(self.received_at, self.bytes);
         path.until(Stage::Parse, now);
         path
@@ -327,31 +363,10 @@ pub(crate) struct Admission {
     pub session_pace: SessionPace,
     pub reply_memory: ReplyMemory,
 
-    // The limits, and the load that counts against them.
     max_requests: usize,
     max_bytes: usize,
     max_watch_bytes: usize,
-    requests: usize,
-    bytes: usize,
-    shares: Shares,
-    watches: WatchPlaces,
-    /// Range deletes of the admitted writes that are not finished.
-    range_deletes: usize,
-    /// Lease grants that are admitted and not finished.
-    grants: usize,
-
-    // The requests whose clients wait for a reply.
-    next_number: u64,
-    unanswered: Unanswered,
-
-    // The measurements from which waits are estimated.
-    rate: ServiceRate,
-    /// The length and speed of each queue, indexed by [`queue_of`].
-    waits: [Wait; QUEUES],
-
-    /// No unanswered request's deadline is before this.
-    earliest_deadline: Nanos,
-    last_expiry_scan: Nanos,
+    load: Rc<RefCell<Load>>,
 
     pub stages: StageStats,
     pub counters: RequestCounters,
@@ -363,90 +378,80 @@ impl Admission {
     pub fn set_memory(&mut self, memory: &beachdb_base::limits::RequestMemory) {
         self.max_bytes = memory.queued_bytes;
         self.max_watch_bytes = memory.watch_bytes();
-        self.shares.set_max_bytes(memory.queued_bytes);
+        self.load.borrow_mut().shares.set_max_bytes(memory.queued_bytes);
     }
 
     pub fn new(max_requests: usize, max_bytes: usize) -> Self {
-        Self {
-            overload: OverloadTrace::default(),
-            last_expiry_scan: Nanos::ZERO,
-            session_pace: SessionPace::default(),
-            reply_memory: ReplyMemory::default(),
-            max_requests,
-            max_bytes,
-            max_watch_bytes: max_bytes / 2,
+        let load = Load {
             requests: 0,
             bytes: 0,
             shares: Shares::new(max_requests, max_bytes),
             watches: WatchPlaces::default(),
             range_deletes: 0,
             grants: 0,
-            next_number: 0,
-            unanswered: Unanswered::default(),
             rate: ServiceRate::default(),
-            waits: std::array::from_fn(|queue| {
-                if queue == WRITE_QUEUE {
-                    Wait::new(STANDING_QUEUE_WRITES)
-                } else {
-                    Wait::new(STANDING_QUEUE_REQUESTS)
-                }
+            waits: std::array::from_fn(|queue| match queue {
+                WRITE_QUEUE => Wait::new(STANDING_QUEUE_WRITES),
+                _ => Wait::new(STANDING_QUEUE_REQUESTS),
             }),
-            earliest_deadline: Nanos::MAX,
+        };
+        Self {
+            overload: OverloadTrace::default(),
+            session_pace: SessionPace::default(),
+            reply_memory: ReplyMemory::default(),
+            max_requests,
+            max_bytes,
+            max_watch_bytes: max_bytes / 2,
+            load: Rc::new(RefCell::new(load)),
             stages: StageStats::default(),
             counters: RequestCounters::default(),
             outcomes: Outcomes::default(),
         }
     }
 
-    /// Admits a request, or returns its refusal.
-    pub fn admit(&mut self, now: Nanos, arrival: &Arrival) -> Result<Ticket, Refusal> {
-        self.admit_decoded(now, arrival, arrival.bytes, None)
-    }
-
-    /// Admits a request that holds `bytes` of memory in its decoded form. A read needs a `size`
-    /// while [`Admission::has_many_large_reads`].
-    pub fn admit_decoded(
+    /// Reserves what a request needs, or returns its refusal. `is_light` tells whether its
+    /// connection has a small share of so many requests.
+    #[inline]
+    pub fn reserve(
         &mut self,
         now: Nanos,
         arrival: &Arrival,
-        bytes: usize,
-        size: Option<ReadSize>,
-    ) -> Result<Ticket, Refusal> {
-        debug_assert_ne!(arrival.opcode, Opcode::Watch);
-
-        // Every step that can refuse the request comes first, so a refusal has nothing to undo.
-        self.check_deadline(now, arrival)?;
-        let queue = queue_of(arrival.opcode, size);
-        self.check_queue(now, arrival, queue, bytes)?;
-        let ticket = self.new_ticket(now, arrival, bytes, size)?;
-
-        // Count the request as load until `forget` subtracts it.
-        self.requests += 1;
-        self.grants += usize::from(arrival.opcode == Opcode::LeaseGrant);
-        self.waits[queue].queued += 1;
-        self.bytes += bytes;
-        self.shares.add(arrival.user, queue, bytes);
-        Ok(ticket)
-    }
-
-    /// Admits a watch, unless its holder has used up its [share](watch_places).
-    pub fn admit_watch(
-        &mut self,
-        now: Nanos,
-        arrival: &Arrival,
-        is_poll: bool,
-    ) -> Result<Ticket, Refusal> {
+        claim: Claim,
+        is_light: impl FnOnce(usize) -> bool,
+    ) -> Result<Reservation, Refusal> {
+        let Arrival { origin: Origin { conn, .. }, user, opcode, .. } = *arrival;
+        let Claim { mut bytes, size, range_deletes, is_poll } = claim;
         self.check_deadline(now, arrival)?;
 
-        let holder = Holder::of(arrival.user, arrival.origin.conn);
-        let checked = self.watches.check(holder, arrival.bytes, is_poll, self.max_watches());
-        let bytes = checked.map_err(|message| {
-            self.busy(proto::Effect::None, BusyReason::Queue, RETRY_AFTER_MS_MAX as u32, message)
-        })?;
+        if opcode == Opcode::Watch {
+            let holder = Holder::of(user, conn);
+            let checked =
+                self.load.borrow().watches.check(holder, bytes, is_poll, self.max_watches());
+            bytes = checked.map_err(|message| {
+                self.busy(
+                    proto::Effect::None,
+                    BusyReason::Queue,
+                    RETRY_AFTER_MS_MAX as u32,
+                    message,
+                )
+            })?;
+            self.load.borrow_mut().watches.add(holder, bytes);
+        } else {
+            let queue = queue_of(opcode, size);
+            self.check_queue(now, arrival, queue, bytes, is_light).map_err(|(ms, message)| {
+                self.busy(proto::Effect::refused(opcode), BusyReason::Queue, ms, message)
+            })?;
+            let load = &mut *self.load.borrow_mut();
+            load.requests += 1;
+            load.grants += usize::from(opcode == Opcode::LeaseGrant);
+            load.bytes += bytes;
+            load.shares.add(user, queue, bytes);
+            load.range_deletes += range_deletes;
+            load.waits[queue].queued += 1;
+        }
 
-        let ticket = self.new_ticket(now, arrival, bytes, None)?;
-        self.watches.add(holder, bytes);
-        Ok(ticket)
+        let (load, size, is_served) = (Rc::clone(&self.load), Cell::new(size), Cell::new(true));
+        Ok(Reservation { load, user, conn, opcode, bytes, range_deletes, size, is_served })
     }
 
     /// Refuses a request whose deadline has already passed.
@@ -466,76 +471,15 @@ impl Admission {
         ))
     }
 
-    /// Registers a request as unanswered, and returns its ticket.
-    fn new_ticket(
-        &mut self,
-        now: Nanos,
-        arrival: &Arrival,
-        bytes: usize,
-        size: Option<ReadSize>,
-    ) -> Result<Ticket, Refusal> {
-        let Arrival { origin, user, opcode, deadline, received_at, .. } = *arrival;
-        let refused = proto::Effect::refused(opcode);
-
-        // A client matches replies to requests by id, so it cannot use an id twice at a time.
-        let number = self.next_number;
-        if !self.unanswered.insert(origin, number) {
-            let message =
-                format!("request id {} is already in flight on this connection", origin.request_id);
-            return Err(Refusal::new(ErrorCode::DuplicateRequestId, refused, message));
-        }
-
-        self.next_number += 1;
-        self.expects_deadline(deadline);
-        self.counters.admitted += 1;
-        self.stages.span(Stage::Parse, received_at, now);
-
-        Ok(Ticket {
-            number,
-            origin,
-            user,
-            opcode,
-            bytes,
-            size,
-            deadline,
-            admitted_at: now,
-            path: arrival.path(now),
-            range_deletes: 0,
-            txn: None,
-        })
-    }
-
-    /// A read has to wait. Estimates its size, unless that is known, and moves it to the queue of
-    /// this size.
-    pub fn classify(
-        &mut self,
-        ticket: &mut Ticket,
-        estimate: impl FnOnce() -> ReadSize,
-    ) -> ReadSize {
-        if let Some(size) = ticket.size {
-            return size;
-        }
-
-        let size = estimate();
-        let from = ticket.queue();
-        let to = queue_of(ticket.opcode, Some(size));
-        ticket.size = Some(size);
-
-        self.waits[from].queued -= 1;
-        self.waits[to].queued += 1;
-        self.shares.remove(ticket.user, from, ticket.bytes);
-        self.shares.add(ticket.user, to, ticket.bytes);
-        size
-    }
-
     /// Whether a new read may be refused because it is not small.
     pub fn has_many_large_reads(&self) -> bool {
-        self.waits[MEDIUM_READ_QUEUE].stands() || self.waits[LARGE_READ_QUEUE].stands()
+        let waits = &self.load.borrow().waits;
+        waits[MEDIUM_READ_QUEUE].stands() || waits[LARGE_READ_QUEUE].stands()
     }
 
     /// Whether so many writes wait that other work should leave time for them.
-    pub const fn has_many_writes(&self) -> bool {
-        self.waits[WRITE_QUEUE].queued >= MANY_WRITES
+    pub fn has_many_writes(&self) -> bool {
+        self.load.borrow().waits[WRITE_QUEUE].queued >= MANY_WRITES
     }
 
     const fn max_watches(&self) -> Places {
@@ -543,86 +487,76 @@ impl Admission {
     }
 
     /// Whether watches use more than half of their limit, in number or in bytes.
-    pub const fn has_many_watches(&self) -> bool {
-        let total = self.watches.total();
+    pub fn has_many_watches(&self) -> bool {
+        let total = self.load.borrow().watches.total();
         let limit = self.max_watches();
         total.watches > limit.watches / 2 || total.bytes > limit.bytes / 2
     }
 
-    /// Refuses a request if the queue is full, or if it would wait for too long.
+    /// Refuses a request if the queue is full, or if it would wait for too long. The error has
+    /// the shortest time to retry in ms, and the reason.
     fn check_queue(
-        &mut self,
+        &self,
         now: Nanos,
         arrival: &Arrival,
         queue: usize,
         bytes: usize,
-    ) -> Result<(), Refusal> {
-        let Arrival { origin, user, opcode, deadline, .. } = *arrival;
-        let refused = proto::Effect::refused(opcode);
+        is_light: impl FnOnce(usize) -> bool,
+    ) -> Result<(), (u32, String)> {
+        let Arrival { user, opcode, deadline, .. } = *arrival;
+        let load = self.load.borrow();
 
         // 1. Check the fixed limits. They are doubled for a privileged request. A heavy user and a
         //    large request must each leave a reserve for others.
         let factor = if is_privileged(opcode) { 2 } else { 1 };
         let max_bytes = self.part_of(self.max_bytes, user);
         let reserved = if bytes > SHORT_REQUEST_BYTES { max_bytes / SHORT_FRACTION } else { 0 };
-        let exceeds_requests = self.requests / factor >= self.part_of(self.max_requests, user);
-        let exceeds_bytes = (self.bytes + bytes) / factor > max_bytes - reserved;
+        let exceeds_requests = load.requests / factor >= self.part_of(self.max_requests, user);
+        let exceeds_bytes = (load.bytes + bytes) / factor > max_bytes - reserved;
         // A request that exceeds the whole limit is admitted if it is alone. On a small node, that
         // is an ordinary size, so it may also pass a few short requests. The size of a frame bounds
         // it.
-        let is_alone = self.requests == 0
-            || bytes > max_bytes - reserved && self.bytes < reserved.min(bytes / SHORT_FRACTION);
+        let is_alone = load.requests == 0
+            || bytes > max_bytes - reserved && load.bytes < reserved.min(bytes / SHORT_FRACTION);
         if exceeds_requests || (exceeds_bytes && !is_alone) {
             let message =
-                format!("{} requests with {} bytes are queued", self.requests, self.bytes);
-            return Err(self.busy(refused, BusyReason::Queue, 0, message));
+                format!("{} requests with {} bytes are queued", load.requests, load.bytes);
+            return Err((0, message));
         }
 
         // 2. Estimate the wait in this request's queue, and the wait that its deadline allows.
-        let windows = now.since(self.rate.window_start) / WINDOW_NS;
-        let (queued_ns, quickest_ns) = self.waits[queue].expected_ns(windows);
+        let windows = now.since(load.rate.window_start) / WINDOW_NS;
+        let (queued_ns, quickest_ns) = load.waits[queue].expected_ns(windows);
         let wait_ns = queued_ns.max(quickest_ns);
         let max_wait_ns = (deadline.since(now) / 2).min(MAX_QUEUE_WAIT_MS * 1_000_000);
 
         // 3. Refuse the request if the queue is both long and too slow. A user or a connection with
         //    few requests has not caused the overload, and is still admitted.
-        let queued = self.waits[queue].queued;
-        if self.waits[queue].stands()
+        let queued = load.waits[queue].queued;
+        if load.waits[queue].stands()
             && !is_privileged(opcode)
             && wait_ns > max_wait_ns
-            && !self.shares.is_light(user, queue, queued)
-            && !self.unanswered.is_light(origin.conn, queued)
+            && !load.shares.is_light(user, queue, queued)
+            && !is_light(queued)
         {
             let wait_ms = wait_ns / 1_000_000;
             let message =
                 format!("{queued} requests are queued, and the expected wait is {wait_ms} ms");
             // The overall rate says little about a queue that is slower than the others.
             let half_ms = (queued_ns / 2_000_000).min(RETRY_AFTER_MS_MAX) as u32;
-            return Err(self.busy(refused, BusyReason::Queue, half_ms, message));
+            return Err((half_ms, message));
         }
         Ok(())
     }
 
     /// The grants of leases that are admitted and not finished.
-    pub const fn grants(&self) -> usize {
-        self.grants
+    pub fn grants(&self) -> usize {
+        self.load.borrow().grants
     }
 
     /// How much of a limit this user may fill.
     pub fn part_of(&self, limit: usize, user: UserId) -> usize {
-        self.shares.part_of(limit, user)
-    }
-
-    /// Admits a write with this number of range deletes.
-    pub fn admit_write(
-        &mut self,
-        now: Nanos,
-        arrival: &Arrival,
-        range_deletes: usize,
-    ) -> Result<Ticket, Refusal> {
-        let ticket = self.admit(now, arrival)?;
-        self.range_deletes += range_deletes;
-        Ok(Ticket { range_deletes, ..ticket })
+        self.load.borrow().shares.part_of(limit, user)
     }
 
     /// The `BUSY` reply. Its time to retry follows from the measured service rate, and is at least
@@ -646,109 +580,26 @@ impl Admission {
         Refusal { error, cause }
     }
 
-    /// Sends an answer to a request that was not admitted, or needs no admission.
-    pub fn reply_unadmitted(
-        &mut self,
-        now: Nanos,
-        arrival: &Arrival,
-        reply: Reply,
-        out: &mut Vec<Action>,
-    ) {
-        let origin = arrival.origin;
-        let opcode = arrival.opcode;
-        self.count_reply(opcode, reply.code());
-        out.push(Action::Reply { origin, opcode, reply, path: arrival.path(now) });
-    }
-
-    /// Answers a request, unless it was answered before or its connection is closed.
-    pub fn reply(&mut self, now: Nanos, ticket: &Ticket, reply: Reply, out: &mut Vec<Action>) {
-        if !self.unanswered.remove(ticket.origin, ticket.number) {
-            return;
-        }
-        self.count_reply(ticket.opcode, reply.code());
-        if let Reply::Done(response) = &reply {
-            self.reply_memory.add(ticket.user, ticket.origin.conn, found_bytes(response));
-        }
-
-        // Only successes and timeouts measure the queue. Other errors may return without waiting.
-        let waited = matches!(reply.code(), None | Some(ErrorCode::DeadlineExceeded));
-        if waited && !is_privileged(ticket.opcode) && ticket.opcode != Opcode::Watch {
-            self.waits[ticket.queue()].answered(now, now.since(ticket.admitted_at));
-        }
-
-        let mut path = ticket.path;
-        // Time without a stage of its own was spent waiting in the queue.
-        path.until(Stage::Queue, now);
-        self.stages.record(Stage::Total, path.total());
-
-        let origin = ticket.origin;
-        let opcode = ticket.opcode;
-        out.push(Action::Reply { origin, opcode, reply, path });
-    }
-
-    /// Removes a request from the queue when its work is done, and counts it as served.
-    pub fn finish(&mut self, ticket: &Ticket) {
-        self.forget(ticket);
-        if ticket.opcode != Opcode::Watch {
-            self.rate.served(ticket.bytes);
-            self.waits[ticket.queue()].finished += 1;
-        }
-    }
-
-    /// Like [`Admission::finish`], for a request that cost almost nothing because its client no
-    /// longer waited. It does not count towards the service rate.
-    pub fn forget(&mut self, ticket: &Ticket) {
-        if ticket.opcode == Opcode::Watch {
-            return self.watches.remove(Holder::of(ticket.user, ticket.origin.conn), ticket.bytes);
-        }
-
-        debug_assert!(self.requests > 0 && self.bytes >= ticket.bytes, "a ticket leaves only once");
-        self.requests -= 1;
-        self.grants -= usize::from(ticket.opcode == Opcode::LeaseGrant);
-        self.bytes -= ticket.bytes;
-        self.shares.remove(ticket.user, ticket.queue(), ticket.bytes);
-        self.range_deletes -= ticket.range_deletes;
-        self.waits[ticket.queue()].queued -= 1;
-    }
-
-    /// Answers a request, and removes it from the queue.
-    pub fn end(&mut self, now: Nanos, ticket: &Ticket, reply: Reply, out: &mut Vec<Action>) {
-        self.reply(now, ticket, reply, out);
-        self.finish(ticket);
+    /// The memory of all reservations.
+    pub fn reserved_bytes(&self) -> usize {
+        let load = self.load.borrow();
+        load.bytes + load.watches.total().bytes
     }
 
     /// Watches without an answer, and their memory.
     #[cfg(test)]
-    pub const fn watches(&self) -> (usize, usize) {
-        (self.watches.total().watches, self.watches.total().bytes)
+    pub fn watches(&self) -> (usize, usize) {
+        let Places { watches, bytes } = self.load.borrow().watches.total();
+        (watches, bytes)
     }
 
     /// Range deletes of the admitted writes that are not finished.
-    pub const fn range_deletes(&self) -> usize {
-        self.range_deletes
+    pub fn range_deletes(&self) -> usize {
+        self.load.borrow().range_deletes
     }
 
-    /// Whether a client waits for the reply.
-    pub fn is_open(&self, ticket: &Ticket) -> bool {
-        self.unanswered.contains(ticket.origin, ticket.number)
-    }
-
-    /// Whether a client waits for any reply.
-    pub fn anybody_waits(&self) -> bool {
-        !self.unanswered.is_empty()
-    }
-
-    /// The number of requests and watches that were admitted since the start.
-    pub const fn admitted(&self) -> u64 {
-        self.next_number
-    }
-
-    /// A connection is gone; its requests need no answer.
-    pub fn connection_closed(&mut self, conn: u64) {
-        self.counters.abandoned += self.unanswered.remove_connection(conn) as u64;
-    }
-
-    fn count_reply(&mut self, opcode: Opcode, refused: Option<ErrorCode>) {
+    /// Counts a reply. `refused` is its error, if any.
+    pub fn count_reply(&mut self, opcode: Opcode, refused: Option<ErrorCode>) {
         self.outcomes.count(opcode, refused);
         match refused {
             Some(_) => self.counters.answered_error += 1,
@@ -765,53 +616,31 @@ impl Admission {
         self.counters.busy_by_reason.0[BusyReason::Output as usize] += 1;
     }
 
-    /// No unanswered request's deadline is before this.
-    pub fn earliest_deadline(&self) -> Nanos {
-        self.earliest_deadline
-    }
-
-    /// Records the deadline of an unanswered request, so that the expiry scan runs in time.
-    pub fn expects_deadline(&mut self, deadline: Nanos) {
-        self.earliest_deadline = self.earliest_deadline.min(deadline);
-    }
-
-    /// When the unanswered requests are next checked for passed deadlines.
-    pub fn next_expiry_scan(&self) -> Nanos {
-        self.earliest_deadline.max(self.last_expiry_scan.plus(EXPIRY_SCAN_NS))
-    }
-
-    /// All unanswered requests were checked, and `earliest` is the first deadline that remains.
-    pub const fn expiry_scanned(&mut self, now: Nanos, earliest: Nanos) {
-        self.last_expiry_scan = now;
-        self.earliest_deadline = earliest;
-    }
-
     /// Measures the service rate; called every turn.
     pub fn turn(&mut self, now: Nanos) {
-        for wait in &mut self.waits {
-            wait.end_group();
-        }
+        let Load { waits, rate, requests, .. } = &mut *self.load.borrow_mut();
+        waits.iter_mut().for_each(Wait::end_group);
 
         // The estimates change only at the end of a measurement window.
-        if let Some(window_ns) = self.rate.turn(now, self.requests > 0) {
-            for wait in &mut self.waits {
-                wait.turn(now, window_ns);
-            }
+        if let Some(window_ns) = rate.turn(now, *requests > 0) {
+            waits.iter_mut().for_each(|wait| wait.turn(now, window_ns));
         }
     }
 
     /// The time in which half of the queue will have been served, at the recent rate.
     pub fn retry_after_ms(&self) -> u32 {
-        self.rate.retry_after_ms(self.requests, self.bytes)
+        let load = self.load.borrow();
+        load.rate.retry_after_ms(load.requests, load.bytes)
     }
 
     pub fn queue(&self) -> QueueStatus {
+        let load = self.load.borrow();
         QueueStatus {
-            requests: self.requests as u64,
-            bytes: self.bytes as u64,
+            requests: load.requests as u64,
+            bytes: load.bytes as u64,
             max_requests: self.max_requests as u64,
             max_bytes: self.max_bytes as u64,
-            served_per_s: self.rate.requests_per_s,
+            served_per_s: load.rate.requests_per_s,
             retry_after_ms: self.retry_after_ms(),
         }
     }
@@ -856,36 +685,41 @@ mod tests {
         Nanos(ms * MS)
     }
 
-    const PONG: Reply = Reply::Done(proto::Response::Pong);
+    /// A reservation that the test returns by hand, and when it was made.
+    #[derive(Debug)]
+    struct Ticket(RefCell<Option<Reservation>>, Nanos);
+
+    impl Admission {
+        fn admit(&mut self, now: Nanos, arrival: &Arrival) -> Result<&'static Ticket, Refusal> {
+            let reserved = self.reserve(now, arrival, Claim::of(arrival), |_| false)?;
+            Ok(Box::leak(Box::new(Ticket(RefCell::new(Some(reserved)), now))))
+        }
+    }
+
+    impl Ticket {
+        fn reply(&self, now: Nanos) {
+            self.0.borrow().as_ref().unwrap().answered(now, now.since(self.1));
+        }
+
+        fn finish(&self) {
+            self.0.take();
+        }
+
+        fn skip(&self) {
+            self.0.take().unwrap().skip();
+        }
+    }
 
     fn code(Refusal { error, .. }: Refusal) -> (ErrorCode, u32) {
         (error.code, error.retry_after_ms)
     }
 
     #[test]
-    fn pitfall_52_a_request_id_in_flight_is_refused_until_it_is_answered() {
-        let mut admission = Admission::new(10, 1_000);
-        let mut out = Vec::new();
-        let first = admission.admit(Nanos(1), &arrival(1, 7)).unwrap();
-        admission.admit(Nanos(1), &arrival(2, 7)).unwrap();
-        let refused = admission.admit(Nanos(1), &arrival(1, 7)).unwrap_err();
-        assert_eq!(code(refused).0, ErrorCode::DuplicateRequestId);
-        admission.reply(Nanos(2), &first, PONG, &mut out);
-        let again = admission.admit(Nanos(2), &arrival(1, 7)).unwrap();
-        admission.reply(Nanos(3), &first, PONG, &mut out);
-        assert_eq!(out.len(), 1, "the first is answered once and never in the name of the second");
-        admission.reply(Nanos(3), &again, PONG, &mut out);
-        assert_eq!(out.len(), 2);
-    }
-
-    #[test]
     fn what_is_refused_at_the_door_waited_there_since_it_came() {
-        let mut admission = Admission::new(10, 1_000);
-        let mut out = Vec::new();
         let late = arrival(1, 7);
-        let refused = admission.admit(Nanos(3_000), &late).unwrap_err();
-        admission.reply_unadmitted(Nanos(3_000), &late, refused.into(), &mut out);
-        let Action::Reply { path, .. } = &out[0] else { panic!("{out:?}") };
+        let refused = Admission::new(10, 1_000).admit(Nanos(3_000), &late).unwrap_err();
+        assert_eq!(code(refused).0, ErrorCode::DeadlineExceeded);
+        let path = late.path(Nanos(3_000));
         assert_eq!((path.of(Stage::Parse), path.total(), path.request_bytes()), (3_000, 3_000, 10));
     }
 
@@ -899,7 +733,7 @@ mod tests {
             ErrorCode::Busy,
             "bytes"
         );
-        admission.finish(&first);
+        first.finish();
         admission.admit(Nanos(1), &Arrival { bytes: 1, ..arrival(1, 3) }).unwrap();
         admission.admit(Nanos(1), &Arrival { bytes: 1, ..arrival(1, 4) }).unwrap();
         let refused =
@@ -929,29 +763,16 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_connections_requests_are_not_answered() {
-        let mut admission = Admission::new(10, 1_000);
-        let mut out = Vec::new();
-        let mine = admission.admit(Nanos(1), &arrival(1, 1)).unwrap();
-        let other = admission.admit(Nanos(1), &arrival(2, 1)).unwrap();
-        admission.connection_closed(1);
-        admission.reply(Nanos(1), &mine, PONG, &mut out);
-        admission.reply(Nanos(1), &other, PONG, &mut out);
-        assert_eq!(out.len(), 1);
-        assert_eq!(admission.counters.abandoned, 1);
-    }
-
-    #[test]
     fn what_nobody_waited_for_says_nothing_of_how_fast_others_are_served() {
         let get = |id: u64| Arrival { opcode: Opcode::Get, deadline: at(60_000), ..arrival(1, id) };
         let mut admission = Admission::new(100_000, 1 << 30);
         let tickets: Vec<_> =
             (0..5_000).map(|id| admission.admit(at(100), &get(id)).unwrap()).collect();
         admission.turn(at(100));
-        tickets[..50].iter().for_each(|ticket| admission.finish(ticket));
+        tickets[..50].iter().for_each(|ticket| ticket.finish());
         admission.turn(at(150));
-        tickets[50..100].iter().for_each(|ticket| admission.finish(ticket));
-        tickets[100..2_100].iter().for_each(|ticket| admission.forget(ticket));
+        tickets[50..100].iter().for_each(|ticket| ticket.finish());
+        tickets[100..2_100].iter().for_each(|ticket| ticket.skip());
         admission.turn(at(200));
         // 2,900 are left, at 1 ms each.
         let refused = admission.admit(at(200), &get(5_000)).unwrap_err();
@@ -966,9 +787,9 @@ mod tests {
             (0..3_000).map(|id| admission.admit(at(100), &get(id)).unwrap()).collect();
         admission.turn(at(100));
         // 100 in 100 ms: the last ones have to wait for almost three seconds.
-        tickets[..50].iter().for_each(|ticket| admission.finish(ticket));
+        tickets[..50].iter().for_each(|ticket| ticket.finish());
         admission.turn(at(150));
-        tickets[50..100].iter().for_each(|ticket| admission.finish(ticket));
+        tickets[50..100].iter().for_each(|ticket| ticket.finish());
         admission.admit(at(199), &get(5_000)).expect("nothing is known yet");
         admission.turn(at(200));
         let refused = admission.admit(at(200), &get(5_001)).unwrap_err();
@@ -976,7 +797,7 @@ mod tests {
         let write = Arrival { opcode: Opcode::Put, ..get(5_002) };
         admission.admit(at(200), &write).expect("writes have a queue of their own");
         // 1,900 more: a second is enough for the rest.
-        tickets[100..2_100].iter().for_each(|ticket| admission.finish(ticket));
+        tickets[100..2_100].iter().for_each(|ticket| ticket.finish());
         admission.admit(at(201), &get(5_003)).expect("they will be served in time");
         // In the next window the queue is short, so the served requests do not show the capacity.
         admission.turn(at(300));
@@ -991,20 +812,19 @@ mod tests {
             ..arrival(1, id)
         };
         let mut admission = Admission::new(100_000, 1 << 30);
-        let mut out = Vec::new();
         let queued = STANDING_QUEUE_REQUESTS as u64;
         let tickets: Vec<_> =
             (0..=queued).map(|id| admission.admit(at(0), &get(id, 0, 9_000)).unwrap()).collect();
         // One is slow, one is quick: a burst.
         for (ticket, ms) in [(&tickets[0], 2_000), (&tickets[1], 2_001)] {
-            admission.reply(at(ms), ticket, PONG, &mut out);
+            ticket.reply(at(ms));
         }
         let quick = admission.admit(at(2_001), &get(7_000, 2_001, 9_000)).unwrap();
-        admission.reply(at(2_002), &quick, PONG, &mut out);
+        quick.reply(at(2_002));
         admission.turn(at(2_100));
         let burst = admission.admit(at(2_100), &get(7_001, 2_100, 9_000)).unwrap();
         // All are slow: overload.
-        admission.reply(at(2_900), &burst, PONG, &mut out);
+        burst.reply(at(2_900));
         admission.turn(at(2_900));
         let impatient = admission.admit(at(2_900), &get(7_002, 2_900, 1_500)).unwrap_err();
         assert_eq!(code(impatient).0, ErrorCode::Busy, "it might be too late");
@@ -1012,20 +832,19 @@ mod tests {
         let operator = Arrival { opcode: Opcode::Admin, ..get(7_008, 2_900, 700) };
         admission.admit(at(2_900), &operator).expect("an operator is let in");
         // Requests that expired count as waits, too.
-        let late = tickets[2].expired(at(3_000), proto::Effect::NotApplied);
-        admission.reply(at(3_000), &tickets[2], late.into(), &mut out);
+        tickets[2].reply(at(3_000));
         admission.turn(at(3_000));
         let refused = admission.admit(at(3_000), &get(7_004, 3_000, 9_000)).unwrap_err();
         assert_eq!(code(refused).0, ErrorCode::Busy, "longer than anybody should wait");
         // Nothing is admitted, so nothing is measured, and the old measurement fades.
-        let mut forgets = admission.waits;
+        let mut forgets = admission.load.borrow().waits;
         (0..3).for_each(|_| forgets[0].turn(at(3_000), WINDOW_NS));
         assert!(forgets[0].quickest_ns < 500 * MS, "{forgets:?}");
         let write = Arrival { opcode: Opcode::Put, ..get(7_005, 3_000, 9_000) };
         admission.admit(at(3_000), &write).expect("writes wait for something else");
         // The slow requests have left, so nothing is refused, whatever was measured.
         for ticket in &tickets {
-            admission.finish(ticket);
+            ticket.finish();
         }
         admission.admit(at(3_001), &get(7_006, 3_001, 900)).unwrap();
         let counts: Vec<_> = admission.counters.busy_by_reason.each().collect();
@@ -1041,16 +860,16 @@ mod tests {
             .map(|id| admission.admit(at(100), &ask(Opcode::Scan, id)).unwrap())
             .collect();
         admission.turn(at(100));
-        scans[..100].iter().for_each(|scan| admission.finish(scan));
+        scans[..100].iter().for_each(|scan| scan.finish());
         admission.turn(at(200));
         admission.admit(at(200), &ask(Opcode::Get, 3_000)).expect("it does not wait for scans");
         for id in 4_000..13_000 {
             let get = admission.admit(at(250), &ask(Opcode::Get, id)).unwrap();
-            admission.finish(&get);
+            get.finish();
         }
-        scans[100..150].iter().for_each(|scan| admission.finish(scan));
+        scans[100..150].iter().for_each(|scan| scan.finish());
         admission.turn(at(250));
-        scans[150..200].iter().for_each(|scan| admission.finish(scan));
+        scans[150..200].iter().for_each(|scan| scan.finish());
         admission.turn(at(300));
         let refused = admission.admit(at(300), &ask(Opcode::Scan, 3_001)).unwrap_err();
         assert_eq!(code(refused), (ErrorCode::Busy, 1_400), "2,800 scans, one each ms");
@@ -1066,8 +885,8 @@ mod tests {
             admission.admit(at(0), &ask(Opcode::Put, id)).unwrap();
         }
         let page = admission.admit(at(0), &ask(Opcode::Scan, 5_000)).unwrap();
-        admission.reply(at(1_500), &page, PONG, &mut Vec::new());
-        admission.finish(&page);
+        page.reply(at(1_500));
+        page.finish();
         admission.turn(at(1_500));
         admission.admit(at(1_500), &ask(Opcode::Scan, 5_001)).expect("no scan waits");
     }
@@ -1082,8 +901,8 @@ mod tests {
             let mut admission = Admission::new(100_000, 1 << 30);
             let slow = admission.admit(at(0), &get(0)).unwrap();
             admission.turn(at(window_begins));
-            admission.reply(at(8_000), &slow, PONG, &mut Vec::new());
-            admission.finish(&slow);
+            slow.reply(at(8_000));
+            slow.finish();
             admission.turn(at(8_000));
             for id in 0..=STANDING_QUEUE_REQUESTS as u64 {
                 admission.admit(at(9_000), &get(id)).expect("that was a second ago");
@@ -1098,7 +917,7 @@ mod tests {
     }
 
     /// This many requests are queued when a window begins, at 100 ms.
-    fn with_4000_puts() -> (Admission, Vec<Ticket>) {
+    fn with_4000_puts() -> (Admission, Vec<&'static Ticket>) {
         let mut admission = Admission::new(100_000, 1 << 30);
         let admit = |id| admission.admit(at(100), &patient_put(id)).unwrap();
         let puts = (0..4_000).map(admit).collect();
@@ -1112,9 +931,9 @@ mod tests {
     fn one_slow_sync_is_not_taken_for_the_rate_of_the_disk() {
         let (mut admission, puts) = with_4000_puts();
         // Two groups, so that the number of groups does not decide the result.
-        puts[..750].iter().for_each(|put| admission.finish(put));
+        puts[..750].iter().for_each(|put| put.finish());
         admission.turn(at(150));
-        puts[750..1_500].iter().for_each(|put| admission.finish(put));
+        puts[750..1_500].iter().for_each(|put| put.finish());
         admission.turn(at(2_100));
         admission.admit(at(2_100), &patient_put(4_000)).expect("the next sync may be quick");
     }
@@ -1124,7 +943,7 @@ mod tests {
     #[test]
     fn a_small_log_group_is_not_taken_for_the_rate_of_those_that_follow() {
         let (mut admission, puts) = with_4000_puts();
-        puts[..10].iter().for_each(|put| admission.finish(put));
+        puts[..10].iter().for_each(|put| put.finish());
         admission.turn(at(200));
         admission.admit(at(200), &patient_put(4_000)).expect("all others are in the next group");
     }
@@ -1135,8 +954,7 @@ mod tests {
         let ask = |opcode, id| Arrival { opcode, deadline: at(60_000), ..arrival(1, id) };
         let mut admission = Admission::new(100_000, 1 << 30);
         let checkpoint = admission.admit(at(0), &ask(Opcode::Admin, 5_000)).unwrap();
-        let late = checkpoint.expired(at(50_000), proto::Effect::Unknown);
-        admission.reply(at(50_000), &checkpoint, late.into(), &mut Vec::new());
+        checkpoint.reply(at(50_000));
         admission.turn(at(50_000));
         for id in 0..=STANDING_QUEUE_WRITES as u64 {
             admission.admit(at(50_000), &ask(Opcode::Put, id)).expect("nobody waits for it");

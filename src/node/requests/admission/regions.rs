@@ -19,9 +19,10 @@
 use crate::Action;
 use crate::replica::Replica;
 use crate::replica::rows::regions::cross_region;
-use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;
+use crate::requests::table::Slot;
 use beachdb_base::region::{Misplaced, Region};
 use beachdb_base::{LogIndex, RegionId, SequenceNumber};
 use beachdb_proto::{Command, Operation, Refusal, Reply};
@@ -33,7 +34,7 @@ pub(crate) type Routers = BTreeSet<u64>;
 
 /// Checks the reads of an applied transaction. They are not in the log, so apply has not checked
 /// them.
-pub(crate) fn check_applied_txn(replica: &Replica, ticket: &Ticket) -> Result<(), Refusal> {
+pub(crate) fn check_applied_txn(replica: &Replica, ticket: &Slot) -> Result<(), Refusal> {
     let range = replica.rows().regions().range();
     if ticket.txn.as_ref().is_none_or(|txn| txn.reads() == 0 || range.check_txn(txn).is_ok()) {
         return Ok(());
@@ -104,7 +105,7 @@ pub(crate) fn check_region(
 /// needs only its first keys.
 pub(crate) fn check_read_region(
     cx: &Context,
-    ticket: &Ticket,
+    ticket: &Slot,
     work: &ReadWork,
 ) -> Result<(), Refusal> {
     let range = cx.replica.rows().regions().range();
@@ -132,7 +133,7 @@ pub(crate) fn check_read_region(
 /// Refuses a watch whose range a split has divided or moved.
 pub(crate) fn check_watch_region(
     cx: &Context,
-    ticket: &Ticket,
+    ticket: &Slot,
     (start, end): (&[u8], &[u8]),
 ) -> Result<(), Refusal> {
     let asked = (ticket.origin.conn, ticket.opcode);

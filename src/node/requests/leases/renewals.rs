@@ -24,18 +24,21 @@
 use super::{check_owners, lease_info};
 use crate::replica::apply::Applied;
 use crate::replica::apply::lease_clock::{RENEWAL_PAUSE_NS, Urgency};
-use crate::requests::admission::{Arrival, Ticket};
+use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership;
+use crate::requests::table::State;
+use crate::requests::table::Ticket;
 use crate::requests::writes::forwarding;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
+use beachdb_base::trace::Stage;
 use beachdb_base::{LeaseId, Nanos, Term};
 use beachdb_proto::Refusal;
-use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseReply, Response};
+use beachdb_proto::{Effect, LeaseInfo, LeaseReply, Response};
 use std::collections::{BTreeSet, VecDeque};
 
 /// Most leases in flight. An entry has room for the rounds of several nodes.
@@ -52,6 +55,9 @@ const TRIES_PER_HEARTBEAT: u64 = 4;
 
 /// A node sends this many rounds while the leader delays its entry.
 const ROUNDS_PER_PAUSE: u64 = 5;
+
+const LATE_MESSAGE: &str =
+    "the deadline passed before the renewal was committed, so the lease may not be renewed; retry";
 
 /// One request.
 #[derive(Debug)]
@@ -179,7 +185,9 @@ impl Rounds {
             cx.replica.take_renewals(cx.now, &renewals, Urgency::MayWait);
             return Err(cx.refuse_no_space(Effect::None, reason));
         }
-        let ticket = cx.admission.admit(cx.now, arrival)?;
+        let ticket = cx.admit(arrival)?;
+        ticket.set_state(State::Unconfirmed(Stage::Queue));
+        ticket.late_message.set(Some(LATE_MESSAGE.into()));
         let has_short_deadline = ticket.deadline.since(cx.now) < 3 * RENEWAL_PAUSE_NS;
         let urgency = if has_short_deadline { Urgency::Urgent } else { Urgency::MayWait };
         self.next.push_back(Renewal { ticket, ids, urgency, denied: BTreeSet::new() });
@@ -292,16 +300,11 @@ impl Rounds {
         }
     }
 
-    /// Takes out all renewals.
-    pub fn take_tickets(&mut self) -> Vec<Ticket> {
-        self.take_all().into_iter().map(|renewal| renewal.ticket).collect()
-    }
-
     /// Sends all clients to another node.
     fn refuse_renewals(&mut self, cx: &mut Context) {
         self.leaderless_since = None;
         for Renewal { ticket, .. } in self.take_all() {
-            cx.end(&ticket, cx.no_leader(ticket.opcode));
+            cx.finish(&ticket, cx.no_leader(ticket.opcode));
         }
     }
 
@@ -317,7 +320,7 @@ impl Rounds {
             let seq = cx.replica.machine().last_seq();
             let leases = ids.into_iter().map(renewed).collect();
             let reply = LeaseReply { seq, leases, ..LeaseReply::default() };
-            cx.end(&ticket, Response::Leases(reply));
+            cx.finish(&ticket, Response::Leases(reply));
         }
     }
 }
@@ -338,24 +341,11 @@ impl Feature for Rounds {
         }
     }
 
-    /// Answers the renewals whose deadline passed, and returns the earliest deadline of the others.
-    fn expire(&mut self, cx: &mut Context) -> Nanos {
-        let mut earliest = Nanos::MAX;
-        let mut waits = |Renewal { ticket, .. }: &Renewal| {
-            if ticket.deadline > cx.now {
-                earliest = earliest.min(ticket.deadline);
-                return true;
-            }
-            let message = "the deadline passed before the renewal was committed, so the lease may not be renewed; retry";
-            cx.end(ticket, ticket.refusal(ErrorCode::DeadlineExceeded, message));
-            false
-        };
-        self.next.retain(&mut waits);
-        for round in &mut self.in_flight {
-            round.requests.retain(&mut waits);
-        }
+    fn drop_cancelled(&mut self, _cx: &mut Context) {
+        let is_wanted = |renewal: &Renewal| !renewal.ticket.is_cancelled();
+        self.next.retain(is_wanted);
+        self.in_flight.iter_mut().for_each(|round| round.requests.retain(is_wanted));
         // A round without clients would keep leases alive whose holders have given up.
         self.in_flight.retain(|round| !round.requests.is_empty());
-        earliest
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::replica::apply::decoded::DecodedTxn;
 use crate::requests::admission::Arrival;
+use crate::requests::admission::Claim;
 use crate::requests::context::Context;
 use crate::requests::leases;
 use crate::requests::reads::{ReadWork, Reads};
@@ -70,9 +71,8 @@ pub(crate) fn admit(
     if txn.uses_leases() {
         leases::check_owners(cx, arrival, &txn.leases())?;
     }
-    let mut ticket =
-        cx.admission.admit_decoded(cx.now, arrival, arrival.bytes + txn.bytes, None)?;
-    ticket.txn = Some(txn);
+    let claim = Claim { bytes: arrival.bytes + txn.bytes, ..Claim::default() };
+    let ticket = cx.admit_with(arrival, claim, Some(txn))?;
     writes.add(ticket, entry);
     Ok(())
 }

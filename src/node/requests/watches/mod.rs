@@ -37,17 +37,19 @@
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
 use crate::replica::Phase;
-use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{Lookup, ReadFault};
+use crate::requests::admission::Arrival;
+use crate::requests::admission::Claim;
 use crate::requests::admission::fair_queue::FairQueue;
-use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::admission::{access, regions};
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership;
 use crate::requests::reads::size::ReadSize;
-use crate::requests::reads::{fault_code, value_bytes};
+use crate::requests::reads::{failed, value_bytes};
+use crate::requests::table::State;
+use crate::requests::table::{Slot, Ticket};
 use crate::requests::writes::forwarding;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::breakdown::Breakdown;
@@ -57,7 +59,6 @@ use beachdb_base::limits::{
 };
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_env::{Completion, Lane};
 use beachdb_proto::{self as proto, ErrorCode, Response};
 use beachdb_proto::{Refusal, WatchCommand};
 use catch_up::CatchUp;
@@ -112,9 +113,17 @@ impl Watch {
     /// Continues a watch that has waited, and has no changes before `next`. Its timing restarts,
     /// because the client has asked for the wait.
     fn continued(mut self, now: Nanos, next: SequenceNumber) -> Self {
-        self.next = self.next.max(next);
-        self.ticket.path = Breakdown::begun(now, self.ticket.path.request_bytes());
+        self.advance(next);
+        self.ticket.path.replace_with(|path| Breakdown::begun(now, path.request_bytes()));
         self
+    }
+
+    /// It has no changes before `next`.
+    fn advance(&mut self, next: SequenceNumber) {
+        self.next = self.next.max(next);
+        if self.takes_progress && self.next > self.from {
+            self.ticket.progress.set(Some(self.next.prev()));
+        }
     }
 
     fn question(&self, through: SequenceNumber) -> ChangesOf<'_> {
@@ -228,7 +237,7 @@ impl Watches {
         // The client waits for a change first, and then for the answer.
         let arrival = Arrival { deadline: arrival.deadline.plus(wait_ns), ..*arrival };
         let is_poll = wait_ms == 0 && from != SequenceNumber::ZERO;
-        let ticket = cx.admission.admit_watch(cx.now, &arrival, is_poll)?;
+        let ticket = cx.admit_with(&arrival, Claim { is_poll, ..Claim::of(&arrival) }, None)?;
         let max_bytes = match max_bytes as usize {
             0 => MAX_SCAN_BYTES,
             bytes => bytes.min(MAX_SCAN_BYTES),
@@ -258,8 +267,15 @@ impl Watches {
         Ok(())
     }
 
+    /// Ends the waits that are over, so that these watches know their progress at their deadline.
+    pub fn end_waits(&mut self, cx: &Context) {
+        self.ready.extend(self.waiting.take_changed(cx.now, &cx.replica.apply.recent_changes));
+        self.ready.extend(self.waiting.take_ended(cx.now));
+    }
+
     /// Serves the ready watches, up to the turn's share of steps and bytes.
     pub fn serve(&mut self, cx: &mut Context) {
+        self.take_results(cx);
         self.ready.extend(self.waiting.take_changed(cx.now, &cx.replica.apply.recent_changes));
         if cx.replica.lifecycle().sends_clients_away() {
             self.ready.extend(self.waiting.take_rest(cx.now));
@@ -268,7 +284,7 @@ impl Watches {
             self.ready.extend(self.waiting.take_rest(cx.now));
             self.ready.extend(self.searches.take_rest());
             self.ready.extend(self.pacing.take_rest());
-            self.ready.extend(self.previous.take(|_| true));
+            self.ready.extend(self.previous.take_rest());
         } else {
             self.waiting.is_crowded = cx.admission.has_many_watches();
             self.ready.extend(self.waiting.take_ended(cx.now));
@@ -306,9 +322,7 @@ impl Watches {
                     || early.iter().any(|watch| watch.ticket.origin == *origin)
             });
         }
-        if let Some(job) = self.previous.next_job() {
-            cx.replica.jobs().submit(JobOwner::of::<Self>(), Lane::Read, job);
-        }
+        self.previous.start_job(cx);
         self.start_searches(cx);
     }
 
@@ -319,29 +333,26 @@ impl Watches {
             watch.until = watch.received_at;
         }
         let ticket = &watch.ticket;
-        if !cx.admission.is_open(ticket) {
-            return cx.admission.finish(ticket);
+        if cx.expires(ticket) || !ticket.is_open() {
+            return;
         }
-        if ticket.deadline <= cx.now {
-            return expire(cx, &watch);
-        }
+        ticket.set_state(State::Local(Stage::Queue));
         if let Err(denied) =
             check_again(cx, &watch).and_then(|()| barrier::check(cx, ticket.opcode))
         {
-            return cx.end(ticket, denied);
+            return cx.finish(ticket, denied);
         }
         let is_stopping = cx.replica.is_stopping();
         if cx.replica.rows().floor().is_none() {
             let refused = match cx.replica.phase() {
                 Phase::Running if !is_stopping && may_begin_history(cx) => {
                     self.ask_for_history(cx);
-                    cx.admission.expects_deadline(ticket.deadline);
                     return self.early.push(watch);
                 }
                 Phase::Running => cx.no_leader(ticket.opcode),
                 _ => cx.refuse_stopping(ticket.opcode),
             };
-            return cx.end(ticket, refused);
+            return cx.finish(ticket, refused);
         }
         let first = cx.replica.first_change();
         let last = cx.replica.machine().last_seq();
@@ -349,7 +360,7 @@ impl Watches {
         cx.replica.apply.recent_changes.watched();
         if watch.next < first && !(watch.has_begun && is_recent) {
             let refused = too_old(ticket, watch.next, first);
-            return cx.end(ticket, refused);
+            return cx.finish(ticket, refused);
         }
         watch.has_begun = true;
         if watch.next > last {
@@ -360,7 +371,7 @@ impl Watches {
             if has_waited && can_repeat && !is_stopping && cx.replica.raft().leader().is_none() {
                 // It may have been removed or cut off. Another node may know of changes.
                 let refused = cx.no_leader(ticket.opcode);
-                return cx.end(ticket, refused);
+                return cx.finish(ticket, refused);
             }
             let sends_away = cx.replica.lifecycle().sends_clients_away();
             if sends_away && watch.until > watch.received_at {
@@ -399,8 +410,7 @@ impl Watches {
                 self.changes_found(cx, watch, found.into(), steps);
             }
             Ok(Lookup::Disk(_)) => {
-                // While it waited for a change, no timer watched its deadline.
-                cx.admission.expects_deadline(ticket.deadline);
+                ticket.set_state(State::Local(Stage::ReadJob));
                 self.searches.add(watch);
             }
             Err(fault) => watch_failed(cx, &watch, &fault),
@@ -416,10 +426,10 @@ impl Watches {
         steps: &mut usize,
     ) {
         let Some(first) = found.changes.changes.first() else {
-            watch.next = watch.next.max(found.changes.through.next());
+            watch.advance(found.changes.through.next());
             return self.ready.extend([watch]);
         };
-        watch.next = watch.next.max(first.seq);
+        watch.advance(first.seq);
         if !watch.needs_previous {
             return self.reply_or_wait(cx, watch, found.changes);
         }
@@ -431,7 +441,7 @@ impl Watches {
                 if cx.replica.is_stopping() {
                     return refuse(cx, &watch, cx.refuse_stopping(watch.ticket.opcode));
                 }
-                cx.admission.expects_deadline(watch.ticket.deadline);
+                watch.ticket.set_state(State::Local(Stage::ReadJob));
                 // It has passed the pacing already.
                 self.previous.wait(Watch {
                     was_delayed: true,
@@ -460,8 +470,7 @@ impl Watches {
             return end_watch(cx, &watch, found);
         }
 
-        let Ticket { user, origin, deadline, .. } = watch.ticket;
-        cx.admission.expects_deadline(deadline);
+        let Slot { user, origin, .. } = *watch.ticket;
         let watch = Watch { was_delayed: true, has_waited_for_previous: false, ..watch };
         self.without_room.push((user, size, origin.conn), watch);
     }
@@ -481,8 +490,30 @@ impl Watches {
         self.authorized_to = authorized_to;
         for watch in refused {
             if let Err(denied) = check_again(cx, &watch) {
-                cx.end(&watch.ticket, denied);
+                cx.finish(&watch.ticket, denied);
             }
+        }
+    }
+
+    /// Takes the results of the jobs that are done.
+    fn take_results(&mut self, cx: &mut Context) {
+        for watch in self.previous.take_result().into_iter().rev() {
+            watch.ticket.spent(Stage::ReadJob, cx.now);
+            self.ready.put_back(watch.ticket.requester(), watch);
+        }
+
+        while let Some((range, output)) = self.searches.take_result() {
+            let Some(mut found) = output else {
+                self.searches.is_large(&range);
+                continue;
+            };
+            if beachdb_base::planted!(ChangesLostAfterJob)
+                && let Ok(found) = &mut found
+                && found.changes.changes.is_empty()
+            {
+                found.changes.through = cx.replica.machine().last_seq();
+            }
+            self.search_ended(cx, &range, found);
         }
     }
 
@@ -494,8 +525,8 @@ impl Watches {
         range: &KeyRange,
         found: Result<LinkedChanges, ReadFault>,
     ) {
-        let (from, mut watches): (SequenceNumber, _) = self.searches.end(range);
-        watches.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));
+        let (from, watches): (SequenceNumber, _) = self.searches.end(range);
+        watches.iter().for_each(|watch| watch.ticket.spent(Stage::ReadJob, cx.now));
         match found {
             Ok(found) => {
                 self.results.add(cx.now, range.clone(), from, found, search::result_bytes(cx));
@@ -528,7 +559,7 @@ impl Watches {
     }
 }
 
-fn too_old(ticket: &Ticket, from: SequenceNumber, first: SequenceNumber) -> Refusal {
+fn too_old(ticket: &Slot, from: SequenceNumber, first: SequenceNumber) -> Refusal {
     let message = format!(
         "the history begins at sequence number {first}, and changes from {from} on were requested. Read the keys again with SCAN, and \
          watch from the number after its snapshot"
@@ -551,60 +582,21 @@ impl Feature for Watches {
         self.serve(cx);
     }
 
-    /// Answers the watches whose deadline passed, and returns the earliest deadline of the others.
-    /// A watch that waits for a change stops waiting before its deadline. The next turn checks the
-    /// ready watches.
-    fn expire(&mut self, cx: &mut Context) -> Nanos {
-        let mut late = self.searches.take_late(cx.now);
-        late.extend(self.previous.take(|watch| watch.ticket.deadline <= cx.now));
-        late.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));
-        late.extend(self.early.extract_if(.., |watch| watch.ticket.deadline <= cx.now));
-        late.extend(self.without_room.take_if(|watch| watch.ticket.deadline <= cx.now));
-        let early =
-            self.early.iter().chain(self.without_room.iter()).map(|watch| watch.ticket.deadline);
-        let reading =
-            self.searches.next_deadline().into_iter().chain(self.previous.next_deadline());
-        let earliest = early.chain(reading).min().unwrap_or(Nanos::MAX);
-        for watch in late {
-            expire(cx, &watch);
-        }
-        earliest
+    /// The watches that are ready or delayed leave when their turn comes.
+    fn drop_cancelled(&mut self, _cx: &mut Context) {
+        let is_open = |watch: &Watch| watch.ticket.is_open();
+        self.searches.drop_cancelled();
+        self.previous.retain(is_open);
+        self.early.retain(is_open);
+        self.without_room.retain(is_open);
     }
 
-    fn job_done(&mut self, cx: &mut Context, done: Completion) {
-        let output = match done.output.downcast::<previous::Values>() {
-            Ok(values) => {
-                for mut watch in self.previous.job_done(*values).into_iter().rev() {
-                    watch.ticket.path.until(Stage::ReadJob, cx.now);
-                    self.ready.put_back(watch.ticket.requester(), watch);
-                }
-                return self.serve(cx);
-            }
-            Err(output) => output,
-        };
-        let range = self.searches.done(done.id);
-        match *output.downcast::<search::Output>().expect("the output of a search") {
-            None => self.searches.is_large(&range),
-            Some(mut found) => {
-                if beachdb_base::planted!(ChangesLostAfterJob)
-                    && let Ok(found) = &mut found
-                    && found.changes.changes.is_empty()
-                {
-                    found.changes.through = cx.replica.machine().last_seq();
-                }
-                self.search_ended(cx, &range, found);
-            }
-        }
-        self.serve(cx);
-    }
-
-    fn connection_closed(&mut self, cx: &mut Context, conn: u64) {
-        let mut closed = self.waiting.take_closed(conn);
-        closed.extend(self.searches.take_closed(conn));
-        closed.extend(self.previous.take(|watch| watch.ticket.origin.conn == conn));
-        closed.extend(self.early.extract_if(.., |watch| watch.ticket.origin.conn == conn));
-        // Those that are ready or delayed are dropped in later turns.
-        closed.iter().for_each(|watch| cx.admission.forget(&watch.ticket));
+    fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
+        let is_open = |watch: &Watch| watch.ticket.is_open();
+        self.waiting.drop_closed(conn);
+        self.searches.drop_closed(conn);
+        self.previous.retain(is_open);
+        self.early.retain(is_open);
     }
 }
 
@@ -622,30 +614,21 @@ fn check_again(cx: &Context, watch: &Watch) -> Result<(), Refusal> {
 
 fn end_watch(cx: &mut Context, watch: &Watch, changes: Changes) {
     let response = Response::Changes { floor: cx.replica.first_change(), changes };
-    cx.end(&watch.ticket, response);
+    cx.finish(&watch.ticket, response);
 }
 
 /// Answers a watch without changes, if it has advanced since its arrival. The client's next request
 /// then begins where this one has stopped.
 fn report_progress(cx: &mut Context, watch: &Watch) -> bool {
-    let has_progress = watch.takes_progress && watch.next > watch.from;
-    if has_progress {
-        end_watch(cx, watch, Changes { changes: Vec::new(), through: watch.next.prev() });
-    }
-    has_progress
+    let Some(through) = watch.ticket.progress.get() else { return false };
+    end_watch(cx, watch, Changes { changes: Vec::new(), through });
+    true
 }
 
 /// Refuses a watch, unless it has progress to report first.
 fn refuse(cx: &mut Context, watch: &Watch, refusal: Refusal) {
     if !report_progress(cx, watch) {
-        cx.end(&watch.ticket, refusal);
-    }
-}
-
-/// The same for a watch whose deadline has passed.
-fn expire(cx: &mut Context, watch: &Watch) {
-    if !report_progress(cx, watch) {
-        cx.end_expired(&watch.ticket);
+        cx.finish(&watch.ticket, refusal);
     }
 }
 
@@ -654,10 +637,7 @@ fn watch_failed(cx: &mut Context, watch: &Watch, fault: &ReadFault) {
         ReadFault::SnapshotTooOld { oldest, .. } => {
             too_old(&watch.ticket, watch.next, cx.replica.first_change().max(*oldest))
         }
-        ReadFault::Failed(what) => {
-            cx.replica.read_faults_mut().met(cx.now, what);
-            watch.ticket.refusal(fault_code(fault), fault.to_string())
-        }
+        ReadFault::Failed(_) => failed(cx, &watch.ticket, fault),
     };
     refuse(cx, watch, refused);
 }

@@ -22,9 +22,11 @@ use super::recent_values::{ChangeId, MAX_VALUE_BYTES, Outcome, RecentValues};
 use crate::Origin;
 use crate::replica::apply::change_buffer::ChangeBuffer;
 use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner};
+use crate::requests::context::Context;
+use crate::requests::tasks::Promise;
 use beachdb_base::Nanos;
 use beachdb_base::change::{Change, ChangeKind, Changes};
-use beachdb_env::Job;
+use beachdb_env::Lane;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -37,13 +39,13 @@ const MAX_KEYS: usize = 1_024;
 const MAX_REVISION_KEYS: usize = 4 * MAX_KEYS;
 
 /// What a job has read: the values before some changes.
-pub(super) type Values = Vec<(ChangeId, Outcome)>;
+type Values = Vec<(ChangeId, Outcome)>;
 
 /// The outcome of [`Previous::add_to`].
 pub(super) enum Added {
     /// The reply.
     Reply(Changes),
-    /// Values have to be read, by the running job or by the [next](Previous::next_job) one.
+    /// Values have to be read, by the running job or by the [next](Previous::start_job) one.
     Wait,
     /// The first revision cannot have its previous values.
     Impossible,
@@ -67,7 +69,7 @@ impl std::fmt::Debug for Reads {
 #[derive(Debug, Default)]
 pub(super) struct Previous {
     recent: RecentValues,
-    is_reading: bool,
+    job: Option<Promise<Values>>,
     /// Empty while a job runs.
     next: Reads,
     waiting: Vec<Watch>,
@@ -84,7 +86,7 @@ impl Previous {
         steps: &mut usize,
     ) -> Added {
         let first = found.changes[0].seq;
-        let is_job_closed = self.is_reading || self.next.list.len() >= MAX_KEYS;
+        let is_job_closed = self.job.is_some() || self.next.list.len() >= MAX_KEYS;
         let mut keys = BTreeSet::new();
         let mut before = Vec::new();
         let mut bytes = 0;
@@ -197,14 +199,12 @@ impl Previous {
         Lookup::Ready(outcome)
     }
 
-    /// The job for the watches that have begun to wait, if they need one.
-    pub fn next_job(&mut self) -> Option<Job> {
-        if self.next.list.is_empty() {
-            return None;
+    /// Starts the job for the watches that have begun to wait, if they need one.
+    pub fn start_job(&mut self, cx: &mut Context) {
+        if !self.next.list.is_empty() {
+            let reads = std::mem::take(&mut self.next).list;
+            self.job = Some(Promise::spawn(cx, Lane::Read, || read_all(reads)));
         }
-        self.is_reading = true;
-        let reads = std::mem::take(&mut self.next).list;
-        Some(Box::new(|| Box::new(read_all(reads))))
     }
 
     pub fn wait(&mut self, watch: Watch) {
@@ -215,9 +215,10 @@ impl Previous {
         self.waiting.iter().any(|watch| watch.ticket.origin == *origin)
     }
 
-    /// Keeps the result of the job, and returns the watches that have waited.
-    pub fn job_done(&mut self, values: Values) -> Vec<Watch> {
-        self.is_reading = false;
+    /// If the job is done, keeps its result, and returns the watches that have waited.
+    pub fn take_result(&mut self) -> Vec<Watch> {
+        let Some(values) = self.job.as_ref().and_then(Promise::take) else { return Vec::new() };
+        self.job = None;
         values.into_iter().for_each(|(id, outcome)| self.recent.add(id, outcome));
         std::mem::take(&mut self.waiting)
     }
@@ -226,14 +227,13 @@ impl Previous {
         self.recent.forget_old(now);
     }
 
-    /// Takes out the waiting watches that `is_taken` selects.
-    pub fn take(&mut self, mut is_taken: impl FnMut(&Watch) -> bool) -> Vec<Watch> {
-        self.waiting.extract_if(.., |watch| is_taken(watch)).collect()
+    /// Takes out all waiting watches.
+    pub fn take_rest(&mut self) -> Vec<Watch> {
+        std::mem::take(&mut self.waiting)
     }
 
-    /// The earliest deadline of a waiting watch.
-    pub fn next_deadline(&self) -> Option<Nanos> {
-        self.waiting.iter().map(|watch| watch.ticket.deadline).min()
+    pub fn retain(&mut self, is_wanted: impl Fn(&Watch) -> bool) {
+        self.waiting.retain(is_wanted);
     }
 }
 

@@ -1,16 +1,14 @@
 //! One search of the sstables for the changes of a range.
 
-use super::Watches;
 use super::linked::LinkedChanges;
 use super::ranges::KeyRange;
 use super::searches::Size;
-use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner, Slice, SliceRange};
 use crate::requests::context::Context;
+use crate::requests::tasks::Promise;
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::ChangesOf;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
-use beachdb_env::JobId;
 use beachdb_env::Lane;
 
 /// A search collects at most this fraction of the capacity of the buffer of recent changes. That is
@@ -33,8 +31,7 @@ enum Probe {
 
 /// How a search has begun.
 pub(super) enum Begun {
-    /// Its output is an [`Output`].
-    Job(JobId),
+    Job(Promise<Output>),
     /// Memory had the answer.
     Ended(Result<LinkedChanges, ReadFault>),
     /// The range has too many keys for a small search.
@@ -80,7 +77,7 @@ pub(super) fn begin(
         }),
         Probe::IsLarge => return Begun::TooLarge,
     };
-    Begun::Job(cx.replica.jobs().spawn(JobOwner::of::<Watches>(), Lane::Read, job))
+    Begun::Job(Promise::spawn(cx, Lane::Read, job))
 }
 
 /// The memory for the results of all searches. A tiny buffer of changes does not lower it further.

@@ -19,9 +19,10 @@
 
 use super::Watch;
 use super::ranges::KeyRange;
+use super::search::Output;
 use crate::Origin;
-use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_env::JobId;
+use crate::requests::tasks::Promise;
+use beachdb_base::SequenceNumber;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How much a search has to read, as far as that is known.
@@ -44,9 +45,9 @@ struct Search {
 pub(super) struct Searches {
     searches: BTreeMap<KeyRange, Search>,
     queue: BTreeMap<(Size, u64), KeyRange>,
-    running: BTreeMap<JobId, (Size, KeyRange)>,
+    running: Vec<(Size, KeyRange, Promise<Output>)>,
     watches: BTreeMap<Origin, Watch>,
-    deadlines: BTreeSet<(Nanos, Origin)>,
+
     next_number: u64,
 }
 
@@ -67,7 +68,6 @@ impl Searches {
             self.searches.insert(watch.range.clone(), search);
             self.queue(&watch.range, Size::Small);
         }
-        self.deadlines.insert((watch.ticket.deadline, owner));
         self.watches.insert(owner, watch);
     }
 
@@ -85,7 +85,7 @@ impl Searches {
     /// The next search of this size, and from where on it searches; `None`: one runs, or there is
     /// none.
     pub fn next(&self, size: Size) -> Option<(KeyRange, SequenceNumber)> {
-        if self.running.values().any(|(running, _)| *running == size) {
+        if self.running.iter().any(|(running, ..)| *running == size) {
             return None;
         }
         let range = self.queue.range((size, 0)..=(size, u64::MAX)).next()?.1;
@@ -98,24 +98,26 @@ impl Searches {
     }
 
     /// The job of a search was submitted.
-    pub fn begun(&mut self, range: KeyRange, size: Size, job: JobId) {
+    pub fn begun(&mut self, range: KeyRange, size: Size, job: Promise<Output>) {
         let search = self.searches.get_mut(&range).expect("it is here");
         if let Some(place) = search.place.take() {
             self.queue.remove(&place);
         }
-        self.running.insert(job, (size, range));
+        self.running.push((size, range, job));
     }
 
-    /// The range of a job that is done.
-    pub fn done(&mut self, job: JobId) -> KeyRange {
-        self.running.remove(&job).expect("each job has a search").1
+    /// The range and the output of a job that is done.
+    pub fn take_result(&mut self) -> Option<(KeyRange, Output)> {
+        let mut jobs = self.running.iter().enumerate();
+        let (at, output) = jobs.find_map(|(at, (.., job))| Some((at, job.take()?)))?;
+        Some((self.running.remove(at).1, output))
     }
 
     /// Moves a search to the queue of large ones. Its client may have left only briefly, so a
     /// search without watches is kept if no other one is large.
     pub fn is_large(&mut self, range: &KeyRange) {
         let is_next = self.queue.keys().all(|(size, _)| *size == Size::Small)
-            && self.running.values().all(|(size, _)| *size == Size::Small);
+            && self.running.iter().all(|(size, ..)| *size == Size::Small);
         if self.searches[range].watches.is_empty() && !is_next {
             self.searches.remove(range);
         } else {
@@ -129,30 +131,20 @@ impl Searches {
         if let Some(place) = place {
             self.queue.remove(&place);
         }
-        let watches = watches.into_iter().map(|owner| {
-            let watch = self.watches.remove(&owner).expect("it is here");
-            self.deadlines.remove(&(watch.ticket.deadline, owner));
-            watch
-        });
+        let watches =
+            watches.into_iter().map(|owner| self.watches.remove(&owner).expect("it is here"));
         (from, watches.collect())
     }
 
-    /// Takes out the watches whose deadline has passed.
-    pub fn take_late(&mut self, now: Nanos) -> Vec<Watch> {
-        let late = self.deadlines.iter().take_while(|(at, _)| *at <= now);
-        let late = late.map(|(_, owner)| *owner).collect();
-        self.take_all(late)
+    pub fn drop_cancelled(&mut self) {
+        let cancelled = self.watches.iter().filter(|(_, watch)| !watch.ticket.is_open());
+        self.take_all(cancelled.map(|(owner, _)| *owner).collect());
     }
 
-    /// The earliest deadline.
-    pub fn next_deadline(&self) -> Option<Nanos> {
-        self.deadlines.first().map(|(at, _)| *at)
-    }
-
-    /// Takes out the watches of a connection.
-    pub fn take_closed(&mut self, conn: u64) -> Vec<Watch> {
+    /// Drops the watches of a connection.
+    pub fn drop_closed(&mut self, conn: u64) {
         let own = self.watches.range(Origin::all_of(conn)).map(|(owner, _)| *owner).collect();
-        self.take_all(own)
+        self.take_all(own);
     }
 
     /// Takes out all watches.
@@ -165,7 +157,6 @@ impl Searches {
         let mut taken = Vec::with_capacity(owners.len());
         for owner in owners {
             let watch = self.watches.remove(&owner).expect("it is here");
-            self.deadlines.remove(&(watch.ticket.deadline, owner));
             let search = self.searches.get_mut(&watch.range).expect("each watch has a search");
             search.watches.remove(&owner);
             // Nobody waits for it, and it has not begun.

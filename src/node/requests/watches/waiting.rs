@@ -176,11 +176,11 @@ impl Waiting {
         self.take_all(now, all, next)
     }
 
-    /// Takes out the watches of a connection.
-    pub fn take_closed(&mut self, conn: u64) -> Vec<Watch> {
+    /// Drops the watches of a connection.
+    pub fn drop_closed(&mut self, conn: u64) {
         let own = self.watches.range(Origin::all_of(conn));
         let own: Vec<Origin> = own.map(|(owner, _)| *owner).collect();
-        own.into_iter().filter_map(|owner| self.take(owner)).collect()
+        own.into_iter().for_each(|owner| drop(self.take(owner)));
     }
 
     /// Checks up to `most` watches after `after`, and takes out the refused ones. Also returns

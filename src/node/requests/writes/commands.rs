@@ -65,7 +65,7 @@ pub(crate) fn trim_history(
             format!("sequence number {floor} does not exist yet: the last one is {last}")
         }
         Some(_) => {
-            let ticket = cx.admission.admit(cx.now, arrival)?;
+            let ticket = cx.admit(arrival)?;
             writes.add(ticket, batch);
             log::info!("history: trim requested floor={floor}");
             return Ok(());

@@ -4,8 +4,6 @@
 //! delay the small writes of others. The writes of a connection keep their order.
 
 use super::Pending;
-use crate::requests::admission::Ticket;
-use beachdb_base::Nanos;
 use std::collections::BTreeMap;
 
 /// A fair queue of writes. Its virtual time counts bytes.
@@ -62,17 +60,9 @@ impl Held {
         self.ends.remove(&conn);
     }
 
-    /// Takes out the writes whose deadline is not after `now`.
-    pub fn take_late(&mut self, now: Nanos) -> Vec<Ticket> {
-        let mut late = Vec::new();
-        for (_, write) in self.writes.extract_if(.., |_, write| write.ticket.deadline <= now) {
+    pub fn drop_cancelled(&mut self) {
+        for (_, write) in self.writes.extract_if(.., |_, write| write.ticket.is_cancelled()) {
             self.bytes -= write.batch.len();
-            late.push(write.ticket);
         }
-        late
-    }
-
-    pub fn earliest_deadline(&self) -> Nanos {
-        self.writes.values().map(|write| write.ticket.deadline).fold(Nanos::MAX, Nanos::min)
     }
 }

@@ -16,13 +16,16 @@ use crate::replica::apply::Applied;
 use crate::replica::rows::Outcome;
 use crate::replica::session_offset::begins_session;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
-use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::admission::Claim;
+use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::admission::{QueueStatus, access};
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership;
-use crate::requests::txns::AppliedTxn;
+use crate::requests::table::State;
+use crate::requests::table::{Slot, Ticket};
+use crate::requests::txns;
 use beachdb_base::ReplicaId;
 use beachdb_base::txn::Txn;
 use beachdb_proto::Refusal;
@@ -66,7 +69,7 @@ pub(crate) struct Pending {
 }
 
 /// A write is expected at `index`. The apply step then need not decode its transaction.
-fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Ticket, batch: &Bytes) {
+fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Slot, batch: &Bytes) {
     if let Some(txn) = &ticket.txn {
         cx.replica.apply.decoded_txns_mut().keep(index, batch, txn);
     }
@@ -95,8 +98,6 @@ pub(crate) struct Writes {
     orphans: BTreeMap<(LogIndex, Term), Ticket>,
     forwarding: Forwarding,
     proposals: Proposals,
-    /// The transactions of the slice that is being answered. It is empty between events.
-    applied_txns: Vec<AppliedTxn>,
 }
 
 impl Writes {
@@ -108,7 +109,8 @@ impl Writes {
         batch: BatchRef<'_>,
     ) -> Result<(), Refusal> {
         self.check(cx, arrival, &batch, None)?;
-        let ticket = cx.admission.admit_write(cx.now, arrival, batch.range_deletes())?;
+        let claim = Claim { range_deletes: batch.range_deletes(), ..Claim::of(arrival) };
+        let ticket = cx.admit_with(arrival, claim, None)?;
         checks::count(cx, arrival.origin.conn, &batch);
         self.add(ticket, batch);
         Ok(())
@@ -160,6 +162,7 @@ impl Writes {
 
     /// Adds a checked write to this turn, or holds it until the window has room.
     pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
+        ticket.set_state(State::Unconfirmed(Stage::Queue));
         *self.written.entry(ticket.user).or_default() += batch.as_bytes().len() as u64;
         if self.held.is_empty() && self.has_room(batch.as_bytes().len()) {
             self.turn.add(ticket, batch);
@@ -256,12 +259,11 @@ impl Writes {
                 // enough.
                 cx.replica.log_mut().use_reserve();
             }
-            self.expire_turn(cx);
             return None;
         }
         if cx.replica.phase() != Phase::Running {
             for ticket in self.turn.take_tickets() {
-                cx.end(&ticket, cx.refuse_stopping(ticket.opcode));
+                cx.finish(&ticket, cx.refuse_stopping(ticket.opcode));
             }
             return None;
         }
@@ -283,22 +285,6 @@ impl Writes {
         self.measure_window(cx);
     }
 
-    /// Answers the writes whose deadline has passed while the throttle held them.
-    pub fn expire_throttled(&mut self, cx: &mut Context) {
-        if self.turn.has_writes() && cx.admission.earliest_deadline() <= cx.now {
-            self.expire_turn(cx);
-            if !self.turn.has_writes() {
-                self.throttle.release(cx);
-            }
-        }
-    }
-
-    fn expire_turn(&mut self, cx: &mut Context) {
-        for ticket in self.turn.take_late(cx.now) {
-            cx.end_expired(&ticket);
-        }
-    }
-
     /// The group of the first `count` writes, without those that must be refused by now.
     fn offer_first(&mut self, cx: &mut Context, count: usize) -> Option<Vec<Bytes>> {
         debug_assert!(self.offered.is_empty());
@@ -308,18 +294,19 @@ impl Writes {
         let mut payloads = Vec::with_capacity(count);
         let (writes, shared_bytes) = self.turn.take_first(count);
         let first = cx.replica.log().last().0.next();
-        for Pending { mut ticket, batch } in writes {
+        for Pending { ticket, batch } in writes {
             let place = LogIndex(first.0 + payloads.len() as u64);
-            if ticket.deadline <= cx.now {
-                cx.end_expired(&ticket);
-            } else if let Err(refused) = check_space_again(cx, &ticket, &batch, self.offered_bytes)
+            if cx.expires(&ticket) {
+                continue;
+            }
+            if let Err(refused) = check_space_again(cx, &ticket, &batch, self.offered_bytes)
                 .and_then(|()| barrier::check_write(cx, &batch))
                 .and_then(|()| access::check_write_again(cx, &ticket, &batch, place))
             {
-                cx.end(&ticket, refused);
+                cx.finish(&ticket, refused);
             } else {
                 cx.admission.stages.span(Stage::Queue, ticket.admitted_at, cx.now);
-                ticket.path.until(Stage::Queue, cx.now);
+                ticket.spent(Stage::Queue, cx.now);
                 self.offered_bytes += batch.len();
                 payloads.push(batch);
                 self.offered.push(ticket);
@@ -335,6 +322,7 @@ impl Writes {
 
     /// The caller proposes one entry for this request, and then calls [`Writes::placed`].
     pub fn offer(&mut self, ticket: Ticket) {
+        ticket.late_message.take();
         self.offered.push(ticket);
     }
 
@@ -354,7 +342,10 @@ impl Writes {
                         cx.now,
                     );
                 }
-                self.proposed.extend((first.0..).map(LogIndex).zip(self.offered.drain(..)));
+                for (index, ticket) in (first.0..).map(LogIndex).zip(self.offered.drain(..)) {
+                    ticket.propose(State::Proposed(index));
+                    self.proposed.push_back((index, ticket));
+                }
                 return;
             }
             // The log is closing.
@@ -363,7 +354,7 @@ impl Writes {
         };
         for ticket in self.offered.drain(..) {
             let refused = propose_refused(cx, ticket.opcode, &refusal);
-            cx.end(&ticket, refused);
+            cx.finish(&ticket, refused);
         }
     }
 
@@ -393,6 +384,7 @@ impl Writes {
         };
         let mut taken = Vec::new();
         for (index, ticket) in std::mem::take(&mut self.proposed) {
+            ticket.set_state(State::Undecided);
             match batch_at(index)
                 .filter(|_| self.forwarding.takes(ticket.origin.conn, ticket.opcode))
             {
@@ -404,8 +396,10 @@ impl Writes {
     }
 
     fn orphan_proposed(&mut self) {
-        let waiting = self.proposed.drain(..);
-        self.orphans.extend(waiting.map(|(index, ticket)| ((index, self.term), ticket)));
+        for (index, ticket) in self.proposed.drain(..) {
+            ticket.set_state(State::Undecided);
+            self.orphans.insert((index, self.term), ticket);
+        }
     }
 
     /// These committed entries are about to be applied.
@@ -413,60 +407,18 @@ impl Writes {
         self.forwarding.will_apply(entries);
     }
 
-    /// The transactions that were applied. Their replies may need reads.
-    pub fn take_applied_txns(&mut self) -> Vec<AppliedTxn> {
-        std::mem::take(&mut self.applied_txns)
-    }
-
     /// A snapshot has replaced the entries up to `at`, so the outcomes of their writes are unknown.
     pub fn installed(&mut self, cx: &mut Context, at: (LogIndex, Term)) {
         let proposed =
             std::iter::from_fn(|| self.proposed.pop_front_if(|(index, _)| *index <= at.0));
         let orphans = self.orphans.extract_if(.., |(index, _), _| *index <= at.0);
-        for mut ticket in
-            proposed.map(|(_, ticket)| ticket).chain(orphans.map(|(_, ticket)| ticket))
-        {
-            ticket.path.until(Stage::Commit, cx.now);
+        for ticket in proposed.map(|(_, ticket)| ticket).chain(orphans.map(|(_, ticket)| ticket)) {
+            ticket.spent(Stage::Commit, cx.now);
             let message = "leadership was lost, and a snapshot replaced the log entry of the write, \
                 which may or may not have been applied";
-            cx.end(&ticket, cx.not_leader(proto::Effect::lost(ticket.opcode), message));
+            cx.finish(&ticket, cx.not_leader(ticket.effect(), message));
         }
         self.forwarding.installed(cx, at);
-    }
-
-    /// The data directory is in doubt, so nothing is proposed any more. After the handover, nothing
-    /// is applied either.
-    pub fn answer_in_doubt(&mut self, cx: &mut Context) {
-        for ticket in self.take_unproposed() {
-            cx.end(&ticket, cx.refuse_in_doubt(ticket.opcode));
-        }
-        if !cx.replica.space.data_dir.has_left_cluster() {
-            return;
-        }
-        for ticket in self.take_undecided() {
-            let message = format!(
-                "this node has lost its data directory, and the write may or may not have been \
-                 applied: {}",
-                cx.replica.space.data_dir.doubt()
-            );
-            let unknown = proto::Effect::lost(ticket.opcode);
-            cx.end(&ticket, Refusal::new(ErrorCode::Internal, unknown, message));
-        }
-    }
-
-    /// Takes out the writes that are in no log.
-    pub fn take_unproposed(&mut self) -> Vec<Ticket> {
-        let mut tickets = self.forwarding.take_waiting();
-        tickets.extend(self.turn.take_tickets());
-        tickets.extend(self.held.take_late(Nanos::MAX));
-        tickets
-    }
-
-    /// Takes out the writes that may still be applied.
-    pub fn take_undecided(&mut self) -> Vec<Ticket> {
-        let proposed = self.proposed.drain(..).map(|(_, ticket)| ticket);
-        let orphans = std::mem::take(&mut self.orphans).into_values();
-        proposed.chain(orphans).chain(self.forwarding.take_undecided()).collect()
     }
 
     /// Decides another node's proposal. The caller proposes its payloads, and then calls
@@ -494,14 +446,14 @@ impl Writes {
         self.proposals.reply(cx, decision, placement);
     }
 
-    /// Takes a leader's reply. Returns the transactions that this node has already applied.
+    /// Takes a leader's reply.
     pub fn proposal_answered(
         &mut self,
         cx: &mut Context,
         sender: (ReplicaId, Term),
         reply: ProposalReply,
-    ) -> Vec<AppliedTxn> {
-        self.forwarding.proposal_answered(cx, &mut self.window, sender, reply)
+    ) {
+        self.forwarding.proposal_answered(cx, &mut self.window, sender, reply);
     }
 
     pub const fn forwarding_mut(&mut self) -> &mut Forwarding {
@@ -538,59 +490,42 @@ impl Feature for Writes {
         turn.into_iter().chain(self.forwarding.due_at(cx, are_held)).min()
     }
 
-    fn expire(&mut self, cx: &mut Context) -> Nanos {
-        for ticket in self.held.take_late(cx.now) {
-            cx.end_expired(&ticket);
+    fn drop_cancelled(&mut self, cx: &mut Context) {
+        self.held.drop_cancelled();
+        self.turn.drop_cancelled();
+        self.forwarding.drop_cancelled();
+        // The entry of an orphan may never be decided.
+        self.orphans.retain(|_, ticket| !ticket.is_cancelled());
+        // The other proposed writes hold memory in the log until they are applied.
+        if cx.replica.state().is_out_of_service() || cx.replica.space.data_dir.has_left_cluster() {
+            self.proposed.retain(|(_, ticket)| !ticket.is_cancelled());
         }
-
-        // The end of the turn answers the others that are not proposed yet.
-        let mut earliest = self.turn.earliest_deadline().min(self.held.earliest_deadline());
-        let proposed = self.proposed.iter().map(|(index, ticket)| (Some(*index), ticket));
-        for (index, ticket) in proposed.chain(self.orphans.values().map(|ticket| (None, ticket))) {
-            if !cx.admission.is_open(ticket) {
-                continue;
-            }
-            if ticket.deadline > cx.now {
-                earliest = earliest.min(ticket.deadline);
-                continue;
-            }
-            let waits_for = match index {
-                Some(index) if index <= cx.replica.raft().commit() => Stage::Apply,
-                Some(index) if index <= cx.replica.io.durable().to() => Stage::Replicate,
-                Some(_) => Stage::Sync,
-                None => Stage::Commit,
-            };
-            let mut ticket = ticket.clone();
-            ticket.path.until(waits_for, cx.now);
-            expired_after_propose(cx, &ticket);
-        }
-        // The entry of an orphan may never be decided, so it leaves the queue now.
-        for (_, ticket) in self.orphans.extract_if(.., |_, ticket| ticket.deadline <= cx.now) {
-            cx.admission.finish(&ticket);
-        }
-        earliest.min(self.forwarding.expire(cx))
     }
 
     /// Answers the writes that were proposed at the entry's index.
     fn applied(&mut self, cx: &mut Context, entry: &Applied) {
         self.proposals.applied(entry);
         if self.forwarding.has_undecided() {
-            self.forwarding.applied(cx, entry, &mut self.applied_txns);
+            self.forwarding.applied(cx, entry);
         }
-        if let Some((_, mut ticket)) = self.proposed.pop_front_if(|(at, _)| *at == entry.index) {
-            cx.replica.io.attribute(entry.index, &mut ticket.path, &mut cx.admission.stages);
-            ticket.path.until(Stage::Apply, cx.now);
+        if let Some((_, ticket)) = self.proposed.pop_front_if(|(at, _)| *at == entry.index) {
+            cx.replica.io.attribute(
+                entry.index,
+                &mut ticket.path.borrow_mut(),
+                &mut cx.admission.stages,
+            );
+            ticket.spent(Stage::Apply, cx.now);
             if entry.term == self.term {
-                answer_write(cx, entry, ticket, &mut self.applied_txns);
+                answer_write(cx, entry, ticket);
             } else {
                 superseded(cx, &ticket);
             }
         }
         while let Some(orphan) = self.orphans.first_entry().filter(|o| o.key().0 <= entry.index) {
-            let ((_, term), mut ticket) = orphan.remove_entry();
-            ticket.path.until(Stage::Commit, cx.now);
+            let ((_, term), ticket) = orphan.remove_entry();
+            ticket.spent(Stage::Commit, cx.now);
             if term == entry.term || beachdb_base::planted!(OrphanTakesAnyEntry) {
-                answer_write(cx, entry, ticket, &mut self.applied_txns);
+                answer_write(cx, entry, ticket);
             } else {
                 superseded(cx, &ticket);
             }
@@ -607,31 +542,24 @@ impl Feature for Writes {
     }
 }
 
-/// Answers the write whose entry this is. A transaction is added to `txns` instead.
-fn answer_write(cx: &mut Context, entry: &Applied, ticket: Ticket, txns: &mut Vec<AppliedTxn>) {
+/// Answers the write whose entry this is.
+fn answer_write(cx: &mut Context, entry: &Applied, ticket: Ticket) {
     match entry.outcome {
         Outcome::Written(outcome) | Outcome::Duplicate(outcome)
             if ticket.txn.is_some() && outcome.failed.is_none() =>
         {
-            txns.push(AppliedTxn { ticket, outcome, kept: entry.txn.clone() });
+            txns::applied(cx, ticket, outcome, entry.txn.as_ref());
         }
-        other => cx.end(&ticket, other.reply()),
+        other => cx.finish(&ticket, other.reply()),
     }
 }
 
 /// Answers a write at whose index another entry was applied.
-fn superseded(cx: &mut Context, ticket: &Ticket) {
+fn superseded(cx: &mut Context, ticket: &Slot) {
+    ticket.set_state(State::Unconfirmed(Stage::Queue));
     let message = "leadership was lost before the write was committed, and another log entry \
         replaced it; the write was not applied";
-    cx.end(ticket, cx.not_leader(proto::Effect::refused(ticket.opcode), message));
-}
-
-/// Answers a write whose deadline has passed while it may be in a log.
-fn expired_after_propose(cx: &mut Context, ticket: &Ticket) {
-    cx.admission.counters.expired_after_propose += 1;
-    let is_sure = beachdb_base::planted!(ExpiredSaysNotApplied);
-    let effect = if is_sure { proto::Effect::NotApplied } else { proto::Effect::Unknown };
-    cx.reply(ticket, ticket.expired(cx.now, effect));
+    cx.finish(ticket, cx.not_leader(ticket.effect(), message));
 }
 
 /// The refusal of a batch that is malformed or exceeds a limit.
@@ -643,7 +571,7 @@ pub(super) fn invalid(error: BatchError) -> Refusal {
 /// full, or a client may have raised an alarm. `ahead` is the bytes that are proposed before it.
 fn check_space_again(
     cx: &mut Context,
-    ticket: &Ticket,
+    ticket: &Slot,
     batch: &[u8],
     ahead: usize,
 ) -> Result<(), Refusal> {

@@ -1,8 +1,7 @@
 //! [`Turn`]: the writes that are admitted and not proposed yet.
 
 use super::Pending;
-use crate::requests::admission::Ticket;
-use beachdb_base::Nanos;
+use crate::requests::table::Ticket;
 use beachdb_base::batch::BatchRef;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -50,16 +49,11 @@ impl Turn {
         }
     }
 
-    /// Takes out the writes of this turn whose deadline has passed.
-    pub fn take_late(&mut self, now: Nanos) -> Vec<Ticket> {
-        let mut turn = Vec::from(std::mem::take(&mut self.writes));
-        let late = turn.extract_if(.., |(ticket, _)| ticket.deadline <= now);
-        let late = late.map(|(ticket, _)| ticket).collect();
-        self.writes = turn.into();
+    pub fn drop_cancelled(&mut self) {
+        self.writes.retain(|(ticket, _)| !ticket.is_cancelled());
         if self.writes.is_empty() {
             self.bytes.clear();
         }
-        late
     }
 
     /// Whether writes of this turn, or held ones, wait to be proposed.
@@ -106,10 +100,6 @@ impl Turn {
 
     pub fn len(&self) -> usize {
         self.writes.len()
-    }
-
-    pub fn earliest_deadline(&self) -> Nanos {
-        self.writes.iter().map(|(ticket, _)| ticket.deadline).fold(Nanos::MAX, Nanos::min)
     }
 
     /// Takes out the first `count` writes. Also returns the size of the memory that they share.

@@ -31,11 +31,12 @@ use super::Arrival;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
 use crate::replica::rows::users::{Known, Users};
+use crate::requests::admission::BusyReason;
 use crate::requests::admission::fair_queue::UserId;
-use crate::requests::admission::{BusyReason, Ticket};
 use crate::requests::context::{Context, retry_elsewhere};
 use crate::requests::leases::{self, LeaseQuery};
 use crate::requests::reads::ReadWork;
+use crate::requests::table::Slot;
 use account::Account;
 use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, Rights, SERVER_USER, Secret, User};
@@ -505,7 +506,7 @@ pub(crate) fn users_unknown(cx: &mut Context, opcode: Opcode) -> Refusal {
 /// Authorizes a read again before it is executed, if users have changed since its admission.
 pub(crate) fn check_read_again(
     cx: &Context,
-    ticket: &Ticket,
+    ticket: &Slot,
     work: &ReadWork,
 ) -> Result<(), Refusal> {
     check_again(cx, ticket, |user| match work {
@@ -525,7 +526,7 @@ pub(crate) fn check_read_again(
 /// Authorizes a watch again, if users have changed since its admission.
 pub(crate) fn check_range_again(
     cx: &Context,
-    ticket: &Ticket,
+    ticket: &Slot,
     start: &[u8],
     end: &[u8],
 ) -> Result<(), Refusal> {
@@ -536,7 +537,7 @@ pub(crate) fn check_range_again(
 /// `place` is as in [`check_session`].
 pub(crate) fn check_write_again(
     cx: &mut Context,
-    ticket: &Ticket,
+    ticket: &Slot,
     batch: &[u8],
     place: LogIndex,
 ) -> Result<(), Refusal> {
@@ -573,7 +574,7 @@ pub(crate) fn may_read(cx: &Context, caller: Caller, key: &[u8]) -> bool {
 
 fn check_again<'a>(
     cx: &Context,
-    ticket: &Ticket,
+    ticket: &Slot,
     judge: impl FnOnce(Account<'_>) -> Result<(), Denied<'a>>,
 ) -> Result<(), Refusal> {
     if ticket.admitted_at > cx.replica.apply.user_changes.applied_at()
@@ -657,7 +658,7 @@ pub(crate) fn log_in(
 }
 
 /// Authorizes an admin's command again after a wait, if users have changed in the meantime.
-pub(crate) fn check_admin_again(cx: &Context, ticket: &Ticket) -> Result<(), Refusal> {
+pub(crate) fn check_admin_again(cx: &Context, ticket: &Slot) -> Result<(), Refusal> {
     check_again(cx, ticket, |_| Err(Denied::NotAdmin))
 }
 

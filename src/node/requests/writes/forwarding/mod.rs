@@ -26,15 +26,15 @@
 //!   deadlines.
 
 use super::turn::Turn;
-use super::{Pending, answer_write, expired_after_propose};
+use super::{Pending, answer_write};
 use crate::NodeConfig;
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::requests::admission::access;
-use crate::requests::admission::{Admission, Ticket};
 use crate::requests::context::Context;
 use crate::requests::leadership::{self, Path};
-use crate::requests::txns::AppliedTxn;
+use crate::requests::table::State;
+use crate::requests::table::{Slot, Ticket};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, kind};
 use beachdb_base::trace::Stage;
@@ -131,8 +131,8 @@ impl Forwarding {
         }
     }
 
-    /// An entry was applied. A transaction that it decides is added to `txns`.
-    pub fn applied(&mut self, cx: &mut Context, answer: &Applied, txns: &mut Vec<AppliedTxn>) {
+    /// An entry was applied.
+    pub fn applied(&mut self, cx: &mut Context, answer: &Applied) {
         let Applied { index, term, .. } = *answer;
         let is_at_first = self.placed.front().is_some_and(|(at, _)| *at == index);
         let takes_any = beachdb_base::planted!(OrphanTakesAnyEntry) && !self.placed.is_empty();
@@ -141,9 +141,9 @@ impl Forwarding {
             if term > self.term || is_at_first {
                 self.term_is_over(cx);
             }
-        } else if let Some((_, mut write)) = self.placed.pop_front_if(|_| is_at_first) {
-            write.ticket.path.until(Stage::Commit, cx.now);
-            answer_write(cx, answer, write.ticket, txns);
+        } else if let Some((_, write)) = self.placed.pop_front_if(|_| is_at_first) {
+            write.ticket.spent(Stage::Commit, cx.now);
+            answer_write(cx, answer, write.ticket);
         } else {
             self.sent.iter_mut().for_each(|sent| sent.applied(answer));
         }
@@ -182,36 +182,27 @@ impl Forwarding {
                 unknown(cx, ticket, why);
             } else {
                 let message = "the leader changed, and the write was not applied; it is not proposed again, because a later one may have been applied";
-                let refused = cx.not_leader(proto::Effect::NotApplied, message);
-                cx.end(&ticket, refused);
+                ticket.set_state(State::Unconfirmed(Stage::Queue));
+                let refused = cx.not_leader(ticket.effect(), message);
+                cx.finish(&ticket, refused);
             }
         }
 
         again.extend(writes);
         self.waits_since = cx.now;
-        self.wait_again(again, &mut cx.admission);
+        self.wait_again(again);
     }
 
     /// These writes are in no log, and were admitted before all that wait.
-    fn wait_again(&mut self, writes: Vec<Pending>, admission: &mut Admission) {
+    fn wait_again(&mut self, writes: Vec<Pending>) {
         for write in writes.into_iter().rev() {
-            if admission.is_open(&write.ticket) {
+            if write.ticket.is_open() {
+                write.ticket.set_state(State::Unconfirmed(Stage::Queue));
                 self.waiting.push_front(write);
             } else {
-                admission.forget(&write.ticket);
+                write.ticket.reservation.skip();
             }
         }
-    }
-
-    /// Takes out the writes that are in no log.
-    pub fn take_waiting(&mut self) -> Vec<Ticket> {
-        self.waiting.drain(..).map(|write| write.ticket).collect()
-    }
-
-    /// Takes out all other writes.
-    pub fn take_undecided(&mut self) -> Vec<Ticket> {
-        let sent = self.sent.drain(..).flat_map(|sent| sent.writes);
-        self.placed.drain(..).map(|(_, write)| write).chain(sent).map(|w| w.ticket).collect()
     }
 
     /// When the waiting writes are refused, if nothing changes.
@@ -275,11 +266,11 @@ impl Forwarding {
             self.waits_since = cx.now.max(self.waits_since);
         }
         for write in turn.take_pending() {
-            let Ticket { origin, opcode, .. } = write.ticket;
+            let Slot { origin, opcode, .. } = *write.ticket;
             if self.takes(origin.conn, forwarded_as(cx, opcode, &write.batch)) {
                 self.waiting.push_back(write);
             } else {
-                cx.end(&write.ticket, cx.no_leader(opcode));
+                cx.finish(&write.ticket, cx.no_leader(opcode));
             }
         }
     }
@@ -312,12 +303,12 @@ impl Forwarding {
         let is_silent =
             |leader: &ReplicaId| !self.sent.is_empty() || !cx.replica.peers().is_linked(*leader);
         let silent = cx.replica.raft().leader().filter(is_silent);
-        for ticket in self.take_waiting() {
+        for Pending { ticket, .. } in std::mem::take(&mut self.waiting) {
             let refused = match cx.replica.phase() {
                 Phase::Running => cx.refuse_unanswered(ticket.opcode, silent),
                 _ => cx.refuse_stopping(ticket.opcode),
             };
-            cx.end(&ticket, refused);
+            cx.finish(&ticket, refused);
         }
     }
 
@@ -338,40 +329,12 @@ impl Forwarding {
         ask_at.into_iter().chain(waiting_at).min()
     }
 
-    /// Answers the writes whose deadline has passed, and returns the earliest deadline of the
-    /// others.
-    pub fn expire(&mut self, cx: &mut Context) -> Nanos {
-        let now = cx.now;
-        let is_late = |write: &Pending| write.ticket.deadline <= now;
-        for write in std::mem::take(&mut self.waiting) {
-            if is_late(&write) {
-                cx.end_expired(&write.ticket);
-            } else {
-                self.waiting.push_back(write);
-            }
-        }
-        let Self { waiting, sent, placed, .. } = self;
-        let mut earliest = waiting.iter().map(|write| write.ticket.deadline).min();
-        let unanswered = sent.iter_mut().flat_map(|sent| &mut sent.writes);
-        for Pending { ticket, .. } in placed.iter_mut().map(|(_, write)| write).chain(unanswered) {
-            if ticket.deadline > cx.now {
-                earliest = Some(earliest.map_or(ticket.deadline, |at| at.min(ticket.deadline)));
-            } else if cx.admission.is_open(ticket) {
-                ticket.path.until(Stage::Commit, cx.now);
-                expired_after_propose(cx, ticket);
-            }
-        }
-        placed.retain(|(_, write)| {
-            if is_late(write) {
-                cx.admission.finish(&write.ticket);
-            }
-            !is_late(write)
-        });
+    pub fn drop_cancelled(&mut self) {
+        let is_cancelled = |write: &Pending| write.ticket.is_cancelled();
+        self.waiting.retain(|write| !is_cancelled(write));
+        self.placed.retain(|(_, write)| !is_cancelled(write));
         // The reply names writes by their positions, so they leave together.
-        while let Some(sent) = sent.pop_front_if(|sent| sent.writes.iter().all(is_late)) {
-            sent.writes.iter().for_each(|write| cx.admission.finish(&write.ticket));
-        }
-        earliest.unwrap_or(Nanos::MAX)
+        while self.sent.pop_front_if(|sent| sent.writes.iter().all(is_cancelled)).is_some() {}
     }
 
     /// Sends the first waiting writes to the leader of the present term.
@@ -380,20 +343,22 @@ impl Forwarding {
         let mut bytes = 0;
         while writes.len() < MAX_PROPOSED_BATCHES
             && bytes < cx.replica.config().raft.max_append_bytes.max(1)
-            && let Some(mut write) = self.waiting.pop_front()
+            && let Some(write) = self.waiting.pop_front()
         {
-            let ticket = &mut write.ticket;
-            if ticket.deadline <= cx.now {
-                cx.end_expired(ticket);
-            } else if let Err(refused) = access::check_write_again(
+            let ticket = &write.ticket;
+            if cx.expires(ticket) {
+                continue;
+            }
+            if let Err(refused) = access::check_write_again(
                 cx,
                 ticket,
                 &write.batch,
                 cx.replica.log().last().0.next(),
             ) {
-                cx.end(ticket, refused);
+                cx.finish(ticket, refused);
             } else {
-                ticket.path.until(Stage::Queue, cx.now);
+                ticket.spent(Stage::Queue, cx.now);
+                ticket.propose(State::Undecided);
                 bytes += write.batch.len();
                 writes.push(write);
             }
@@ -430,15 +395,14 @@ impl Forwarding {
         }
     }
 
-    /// The leader of `term` has replied to a proposal. It may no longer lead. Returns the
-    /// transactions that this node has already applied.
+    /// The leader of `term` has replied to a proposal. It may no longer lead.
     pub(super) fn proposal_answered(
         &mut self,
         cx: &mut Context,
         window: &mut Window,
         (from, term): (ReplicaId, Term),
         reply: ProposalReply,
-    ) -> Vec<AppliedTxn> {
+    ) {
         let is_meant = |sent: &&mut Sent| sent.leader == from && sent.number == reply.number;
         if term == self.term
             && reply.run == self.last.0
@@ -447,21 +411,13 @@ impl Forwarding {
             sent.reply = Some(reply);
         }
 
-        let mut txns = Vec::new();
         while let Some(sent) = self.sent.pop_front_if(|sent| sent.reply.is_some()) {
-            self.take_reply(cx, window, sent, &mut txns);
+            self.take_reply(cx, window, sent);
         }
-        txns
     }
 
     /// Places, refuses, or requeues each write of the oldest proposal.
-    fn take_reply(
-        &mut self,
-        cx: &mut Context,
-        window: &mut Window,
-        mut sent: Sent,
-        txns: &mut Vec<AppliedTxn>,
-    ) {
+    fn take_reply(&mut self, cx: &mut Context, window: &mut Window, mut sent: Sent) {
         let reply = sent.reply.take().expect("the caller has checked it");
         let mut writes = std::mem::take(&mut sent.writes);
         let mut later = writes.split_off(writes.len().min(reply.decided as usize));
@@ -485,9 +441,9 @@ impl Forwarding {
 
         let mut refusals = reply.refusals.into_iter().peekable();
         let mut next = reply.first;
-        for (position, mut write) in (0..).zip(writes) {
+        for (position, write) in (0..).zip(writes) {
             if let Some(refusal) = refusals.next_if(|refusal| refusal.batch == position) {
-                cx.end(&write.ticket, refused(refusal, cx.replica.leader_address()));
+                cx.finish(&write.ticket, refused(refusal, cx.replica.leader_address()));
                 continue;
             }
             let index = next;
@@ -496,14 +452,14 @@ impl Forwarding {
                 super::share_txn(cx, index, &write.ticket, &write.batch);
                 self.placed.push_back((index, write));
             } else if let Some(answer) = sent.take_outcome(index) {
-                write.ticket.path.until(Stage::Commit, cx.now);
-                answer_write(cx, &answer, write.ticket, txns);
+                write.ticket.spent(Stage::Commit, cx.now);
+                answer_write(cx, &answer, write.ticket);
             } else {
                 let why = "the leader's reply arrived after this node had passed the log entry of the write";
                 unknown(cx, write.ticket, why);
             }
         }
-        self.wait_again(later, &mut cx.admission);
+        self.wait_again(later);
     }
 
     /// This node has led in `term`, and these writes are in its log.
@@ -555,10 +511,10 @@ const fn ask_at(config: &NodeConfig, now: Nanos) -> Nanos {
 }
 
 /// Answers a write whose outcome this node cannot learn.
-fn unknown(cx: &mut Context, mut ticket: Ticket, why: &str) {
-    ticket.path.until(Stage::Commit, cx.now);
+fn unknown(cx: &mut Context, ticket: Ticket, why: &str) {
+    ticket.spent(Stage::Commit, cx.now);
     let message = format!("{why}, so the write may or may not have been applied");
-    cx.end(&ticket, cx.not_leader(proto::Effect::Unknown, message));
+    cx.finish(&ticket, cx.not_leader(ticket.effect(), message));
 }
 
 /// Converts the leader's refusal into a reply to the client.

@@ -1,0 +1,212 @@
+//! [`Gate`]: bounds how many long reads of one kind hold entries, and their work in one turn.
+//!
+//! A read that finds no free place waits in a [`FairQueue`], where it holds no entries. The reads
+//! with a place take turns. Each gate has about [`READ_TURN_BYTES`] of work in a turn, so that a
+//! long read delays no other request. What is left waits for the next turn, which begins at once.
+
+use super::admission::fair_queue::{FairQueue, Requester};
+use super::context::Context;
+use super::reads::size::ReadSize;
+use super::table::Slot;
+use super::tasks::{self, TaskId, with};
+use crate::replica::machine::Scanner;
+use beachdb_base::limits::{READ_TURN_BYTES, RequestMemory, SCAN_TURN_STEPS};
+use beachdb_base::trace::Stage;
+use std::collections::VecDeque;
+
+/// The work of examining one entry, in bytes.
+pub(crate) const STEP_BYTES: usize = READ_TURN_BYTES / SCAN_TURN_STEPS;
+
+/// A kind of long read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Gate {
+    /// Small transactions that would have to wait. Counting a large range occupies a place for
+    /// seconds, so reordering a single queue would not help them.
+    SmallTxns,
+    Txns,
+    MultiGets,
+    /// The keys of a lease, or a page of all leases.
+    Listings,
+    Scans,
+}
+
+impl Gate {
+    /// In the order in which they are served.
+    const ALL: [Self; 5] =
+        [Self::SmallTxns, Self::Txns, Self::MultiGets, Self::Listings, Self::Scans];
+
+    /// No further read enters when so many places are taken.
+    const fn places(self, memory: &RequestMemory) -> usize {
+        match self {
+            Self::SmallTxns | Self::Txns | Self::Scans => memory.scans,
+            // A multi-get takes a place for each byte that it holds.
+            Self::MultiGets => memory.multi_get_bytes,
+            Self::Listings => 1,
+        }
+    }
+}
+
+/// What a task has at a gate.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Place {
+    gate: Gate,
+    requester: Requester,
+    count: usize,
+}
+
+#[derive(Default)]
+struct Queues {
+    /// The tasks without a place.
+    waiting: FairQueue<TaskId>,
+    /// The tasks with a place that wait for their turn.
+    running: VecDeque<TaskId>,
+    taken: usize,
+    /// The work of this turn, in bytes.
+    spent: usize,
+}
+
+/// The state of all gates.
+#[derive(Default)]
+pub(crate) struct Gates([Queues; Gate::ALL.len()]);
+
+impl Gates {
+    /// The number of reads that wait for a place or for their turn.
+    pub fn len(&self, gate: Gate) -> usize {
+        self.0[gate as usize].waiting.len() + self.0[gate as usize].running.len()
+    }
+
+    /// The work of a gate in this turn, in bytes.
+    pub const fn spent(&self, gate: Gate) -> usize {
+        self.0[gate as usize].spent
+    }
+
+    /// Counts work against this turn, and against the share of its requester.
+    pub fn charge(&mut self, gate: Gate, requester: Requester, bytes: usize) {
+        self.0[gate as usize].spent += bytes;
+        self.0[gate as usize].waiting.charge(requester, bytes);
+    }
+}
+
+/// The requester of the read that may enter next.
+fn next_to_enter(cx: &Context, gate: Gate) -> Option<Requester> {
+    let queues = &cx.gates.0[gate as usize];
+    queues.waiting.next_within(cx).filter(|_| has_place(cx, gate))
+}
+
+fn has_place(cx: &Context, gate: Gate) -> bool {
+    cx.gates.0[gate as usize].taken < gate.places(&cx.replica.config().request_memory)
+}
+
+/// Whether a new read may enter at once.
+pub(crate) fn is_free(cx: &Context, gate: Gate, ticket: &Slot) -> bool {
+    cx.gates.spent(gate) < READ_TURN_BYTES
+        && has_place(cx, gate)
+        && next_to_enter(cx, gate).is_none()
+        && cx.has_room_for(ticket)
+}
+
+/// Waits for a place. The size of a read is estimated only if it has to wait.
+pub(crate) async fn enter(
+    mut gate: Gate,
+    ticket: &Slot,
+    estimate: impl FnOnce(&dyn Scanner) -> ReadSize,
+) {
+    if !with(|cx| is_free(cx, gate, ticket)) {
+        with(|cx| {
+            let size = ticket.reservation.classify(|| estimate(cx.replica.machine()));
+            if (gate, size) == (Gate::Txns, ReadSize::Small) {
+                gate = Gate::SmallTxns;
+            }
+            cx.gates.0[gate as usize].waiting.push(ticket.requester(), cx.tasks.running_id());
+        });
+        tasks::suspend().await;
+    }
+
+    with(|cx| {
+        ticket.spent(Stage::Queue, cx.now);
+        cx.gates.0[gate as usize].taken += 1;
+        cx.tasks.running().place = Some(Place { gate, requester: ticket.requester(), count: 1 });
+    });
+}
+
+fn place(cx: &mut Context) -> &mut Place {
+    cx.tasks.running().place.as_mut().expect("the task has entered a gate")
+}
+
+/// The running task takes further places.
+pub(crate) fn take_more(cx: &mut Context, count: usize) {
+    place(cx).count += count;
+    let gate = place(cx).gate;
+    cx.gates.0[gate as usize].taken += count;
+}
+
+/// Counts the work of the running task on the event loop.
+pub(crate) fn charge(cx: &mut Context, bytes: usize) {
+    let Place { gate, requester, .. } = *place(cx);
+    cx.gates.charge(gate, requester, bytes);
+}
+
+/// Counts the work of its job, which takes no time from the turn.
+pub(crate) fn charge_job(cx: &mut Context, bytes: usize) {
+    let Place { gate, requester, .. } = *place(cx);
+    cx.gates.0[gate as usize].waiting.charge(requester, bytes);
+}
+
+/// Whether the running task's gate has done its work for this turn.
+pub(crate) fn is_spent(cx: &mut Context) -> bool {
+    let gate = place(cx).gate;
+    cx.gates.spent(gate) >= READ_TURN_BYTES
+}
+
+/// Lets the other reads at the gate have their turn.
+pub(crate) async fn pause() {
+    with(|cx| {
+        let gate = place(cx).gate;
+        cx.gates.0[gate as usize].running.push_back(cx.tasks.running_id());
+    });
+    tasks::suspend().await;
+}
+
+/// A task has ended.
+pub(super) fn leave(cx: &mut Context, place: Place) {
+    cx.gates.0[place.gate as usize].taken -= place.count;
+}
+
+/// Gives each gate new work for a turn.
+pub(super) fn begin_turn(cx: &mut Context) {
+    cx.gates.0.iter_mut().for_each(|queues| queues.spent = 0);
+    run(cx);
+}
+
+/// Lets the reads continue while their gates have work left. A new read and a running one
+/// alternate.
+pub(super) fn run(cx: &mut Context) {
+    for gate in Gate::ALL {
+        let mut prefers_new = true;
+        while cx.gates.len(gate) > 0 && cx.gates.spent(gate) < READ_TURN_BYTES {
+            let new = next_to_enter(cx, gate);
+            let queues = &mut cx.gates.0[gate as usize];
+            let next = match new {
+                Some(new) if prefers_new || queues.running.is_empty() => queues.waiting.pop_of(new),
+                _ => queues.running.pop_front(),
+            };
+            let Some(id) = next else { break };
+            prefers_new = !prefers_new;
+            tasks::resume(cx, id);
+        }
+    }
+}
+
+/// Whether a turn would find something to do without any event.
+pub(super) fn has_runnable(cx: &Context) -> bool {
+    Gate::ALL.into_iter().any(|gate| {
+        !cx.gates.0[gate as usize].running.is_empty() || next_to_enter(cx, gate).is_some()
+    })
+}
+
+/// Forgets the tasks that have ended while they waited.
+pub(super) fn drop_ended(cx: &mut Context) {
+    for queues in &mut cx.gates.0 {
+        queues.waiting.retain(|id| cx.tasks.contains(*id));
+    }
+}
