@@ -241,7 +241,7 @@ fn pitfall_27_a_transfer_goes_on_through_lost_pieces_and_restarts() {
     for _ in 0..2 {
         let installed = |c: &Cluster| c.installed(follower) == 1;
         cluster.run_until(20_000, |c| {
-            let progress = c.node(follower).router.cx.replica.receiver().progress(c.now());
+            let progress = c.node(follower).cx.replica.receiver().progress(c.now());
             installed(c) || progress.is_some_and(|p| p.written > 0)
         });
         if installed(&cluster) {
@@ -277,14 +277,14 @@ fn a_follower_needs_no_second_snapshot_for_what_is_written_while_the_first_one_c
     // It writes nothing of it yet.
     cluster.hold(follower, beachdb_env::Lane::Maintenance, true);
     cluster.restart(follower);
-    cluster.run_until(5_000, |c| c.node(leader).router.cx.replica.sender.lowest_source().is_some());
-    let started = cluster.node(leader).router.cx.replica.sender.counters().started;
+    cluster.run_until(5_000, |c| c.node(leader).cx.replica.sender.lowest_source().is_some());
+    let started = cluster.node(leader).cx.replica.sender.counters().started;
     for n in 0..200 {
         cluster.put(leader, &n.to_string(), &"y".repeat(1_000));
     }
     cluster.hold(follower, beachdb_env::Lane::Maintenance, false);
     cluster.run_until(20_000, |c| c.node(follower).applied() == c.node(leader).applied());
-    assert_eq!(cluster.node(leader).router.cx.replica.sender.counters().started, started);
+    assert_eq!(cluster.node(leader).cx.replica.sender.counters().started, started);
 }
 
 #[test]
@@ -655,7 +655,7 @@ fn pitfall_44_nodes_whose_disks_are_all_full_elect_a_leader_that_takes_deletes()
     for n in 0..200 {
         cluster.send_put(leader, &format!("key-{n}"), &"x".repeat(1_000));
     }
-    assert!((1..=3).any(|node| cluster.node(node).router.cx.replica.space.log_is_full()));
+    assert!((1..=3).any(|node| cluster.node(node).cx.replica.space.log_is_full()));
     cluster.pass(10_000);
     for _ in 0..20 {
         let leader = cluster.leaders().first().copied();

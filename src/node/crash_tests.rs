@@ -584,7 +584,7 @@ fn nothing_is_due_while_a_full_log_tries_again() {
     client.cluster.start(1).unwrap();
     client.settle();
     client.disk().set_capacity(Some(client.disk().used_bytes()));
-    while !client.driver().node.router.cx.replica.space.log_is_full() {
+    while !client.driver().node.cx.replica.space.log_is_full() {
         client.write(vec![(b"fill".to_vec(), Some(vec![b'f'; 3_000]))]);
         client.settle();
     }

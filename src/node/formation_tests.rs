@@ -158,7 +158,7 @@ fn the_first_members_are_told_also_when_the_log_begins_behind_them() {
     world.pass(5_000);
     let leader = world.leaders()[0];
     let node = &mut world.driver(leader).node;
-    node.router.cx.replica.parts_mut().0.config.log_tail_entries = 0;
+    node.cx.replica.parts_mut().0.config.log_tail_entries = 0;
     node.machine_mut().freeze();
     world.pass(100);
     assert!(world.node(leader).log().first_index() > LogIndex(1));

@@ -121,12 +121,7 @@ pub use replica::apply::conditions::ConditionStats;
 pub use replica::apply::history_cuts::{CutReason, CutStatus};
 pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::lifecycle::NodeState;
-pub(crate) use replica::machine::DiskRead;
-pub(crate) use replica::machine::engine::EngineMachine;
-pub use replica::machine::{
-    Lookup, MachineError, MachineOutcome, ReadFault, SeqLookup, SeqRead, SinkFault, Slice,
-    SliceRange, SnapshotSink, SnapshotSource, Versioned, VersionedSlice,
-};
+pub use replica::machine::{Lookup, Machine, ReadFault, Slice, SliceRange};
 pub use replica::neighbors::{Neighbors, RegionVersion};
 pub use replica::raft::outbox::PeerCounters;
 pub use replica::rows::Replicated;

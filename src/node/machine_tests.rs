@@ -1,11 +1,8 @@
 //! The state machine without a node: its rows, its history, and the transfer of its snapshots.
 
-use crate::EngineMachine;
-use crate::MachineOutcome;
 use crate::ReadFault;
 use crate::SliceRange;
-use crate::SnapshotSink;
-use crate::SnapshotSource;
+use crate::replica::machine::Machine;
 use crate::replica::machine::*;
 use crate::test_requests::put_batch;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch};
@@ -14,6 +11,7 @@ use beachdb_base::{
     InternalOp, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term, checksum,
 };
 use beachdb_base::{KeyVersion, LeaseId, txn};
+use beachdb_engine::JobOutcome;
 use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::sim::{self, SimHandles};
 use beachdb_env::{Completion, Env, Lane};
@@ -22,15 +20,15 @@ use std::sync::Arc;
 
 type Rows = Vec<(Vec<u8>, Bytes)>;
 
-fn open(env: &Env) -> EngineMachine {
-    EngineMachine::new(Engine::open(env, EngineOptions::new("db/engine")).unwrap())
+fn open(env: &Env) -> Machine {
+    Machine::new(Engine::open(env, EngineOptions::new("db/engine")).unwrap())
 }
 
 /// One machine in a world of its own.
 pub(super) struct Place {
     env: Env,
     sim: SimHandles,
-    pub machine: EngineMachine,
+    pub machine: Machine,
 }
 
 impl Place {
@@ -40,7 +38,7 @@ impl Place {
         Self { env, sim, machine }
     }
 
-    fn put(&mut self, key: &str, value: &str, row: Option<&str>) {
+    pub fn put(&mut self, key: &str, value: &str, row: Option<&str>) {
         let batch = put_batch(key, value);
         let user = BatchRef::parse(batch.as_bytes()).unwrap();
         let internal = row.map(|row| InternalOp::put(b"row", row.as_bytes().to_vec()));
@@ -59,7 +57,7 @@ impl Place {
     }
 
     /// Runs all jobs; returns what they meant.
-    fn settle(&mut self) -> Vec<MachineOutcome> {
+    fn settle(&mut self) -> Vec<JobOutcome> {
         let mut heard = Vec::new();
         loop {
             self.sim.jobs.run_all();
@@ -70,7 +68,7 @@ impl Place {
             }
             for completion in done {
                 match self.machine.job_done(completion).unwrap() {
-                    MachineOutcome::Nothing => {}
+                    JobOutcome::Nothing => {}
                     outcome => heard.push(outcome),
                 }
             }
@@ -81,8 +79,8 @@ impl Place {
         self.machine.maintain(Nanos::ZERO, true);
         let heard = self.settle();
         let applied = self.machine.applied();
-        assert!(matches!(heard[..], [MachineOutcome::Flushed { index, .. }] if index == applied.0));
-        assert_eq!(self.machine.durable_applied(), applied);
+        assert!(matches!(heard[..], [JobOutcome::Flushed { index, .. }] if index == applied.0));
+        assert_eq!(self.machine.flushed_applied(), applied);
     }
 
     fn reopen(self) -> Self {
@@ -118,32 +116,33 @@ impl Place {
     }
 
     /// Takes in a whole stream, piece by piece, as the node does.
-    pub fn receive(&mut self, source: &dyn SnapshotSource, piece: usize) -> Box<dyn SnapshotSink> {
-        let mut sink = self.machine.begin_install(source.meta()).unwrap();
-        assert_eq!(sink.meta(), source.meta());
-        while sink.written() < source.meta().bytes {
-            let read = source.read(sink.written(), piece);
+    pub fn receive(&mut self, source: &SnapshotSource, piece: usize) -> SnapshotSink {
+        let mut sink = self.machine.begin_install(&source.meta).unwrap();
+        assert_eq!(sink.meta, source.meta);
+        while sink.files.written() < source.meta.bytes {
+            let read = source.read(sink.files.written(), piece);
             let (data, crc) = self.run(Lane::Read, read).unwrap();
             assert_eq!(crc, checksum::crc32c(&data));
             assert!(data.len() <= piece && !data.is_empty());
-            let write = sink.write(sink.written(), data);
-            self.run(Lane::Maintenance, write).unwrap();
+            let write = sink.files.write(sink.files.written(), data);
+            self.run(Lane::Maintenance, || write.run()).unwrap();
         }
         sink
     }
 
-    pub fn install(&mut self, sink: Box<dyn SnapshotSink>) -> Result<Rows, String> {
-        let meta = Arc::clone(sink.meta());
+    pub fn install(&mut self, sink: SnapshotSink) -> Result<Rows, String> {
+        let meta = Arc::clone(&sink.meta);
         self.machine.install(sink);
         let mut heard = self.settle();
-        heard.retain(|outcome| !matches!(outcome, MachineOutcome::Flushed { .. }));
+        heard.retain(|outcome| !matches!(outcome, JobOutcome::Flushed { .. }));
         match (heard.pop(), heard.len()) {
-            (Some(MachineOutcome::Installed { index, term, membership, rows }), 0) => {
+            (Some(JobOutcome::SnapshotInstalled { index, term, rows }), 0) => {
+                let membership = self.machine.end_install();
                 assert_eq!((index, term), (meta.index, meta.term));
                 assert_eq!(membership, meta.membership);
                 Ok(rows)
             }
-            (Some(MachineOutcome::InstallFailed { reason }), 0) => Err(reason),
+            (Some(JobOutcome::SnapshotFailed { reason }), 0) => Err(reason),
             _ => panic!("an install has one answer"),
         }
     }
@@ -212,14 +211,14 @@ fn a_snapshot_is_what_is_durable_and_replaces_everything() {
 
     let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
-    let at = (source.meta().index, source.meta().term);
+    let at = (source.meta.index, source.meta.term);
     assert_eq!(at, (LogIndex(6), Term(3)), "no flush is forced");
     for piece in [1, 50, 1 << 20] {
         let mut to = Place::new(2);
         to.put("old", "1", Some("old"));
         to.flush();
         to.put("old", "2", None);
-        let sink = to.receive(&*source, piece);
+        let sink = to.receive(&source, piece);
         assert_eq!(to.get(b"old", None).unwrap(), Some(Bytes::from("2")), "nothing counts yet");
         to.install(sink).unwrap();
         for reopened in [false, true] {
@@ -228,7 +227,7 @@ fn a_snapshot_is_what_is_durable_and_replaces_everything() {
             }
             assert_eq!(to.all(), expected());
             assert_eq!(to.machine.applied(), at);
-            assert_eq!(to.machine.durable_applied(), at);
+            assert_eq!(to.machine.flushed_applied(), at);
             assert_eq!(to.machine.last_seq(), SequenceNumber(12));
         }
         // The next entry is applied on top, and the machine can send itself.
@@ -236,7 +235,7 @@ fn a_snapshot_is_what_is_durable_and_replaces_everything() {
         to.flush();
         let mut third = Place::new(3);
         let again = to.machine.file_snapshot(membership()).unwrap();
-        let sink = third.receive(&*again, 100);
+        let sink = third.receive(&again, 100);
         third.install(sink).unwrap();
         assert_eq!(third.all(), to.all());
         assert_eq!(third.machine.last_seq(), to.machine.last_seq());
@@ -247,10 +246,10 @@ fn a_snapshot_is_what_is_durable_and_replaces_everything() {
 fn pitfall_26_a_snapshot_carries_membership_and_the_rows_of_sessions() {
     let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
-    assert_eq!(source.meta().membership, membership());
+    assert_eq!(source.meta.membership, membership());
     let mut to = Place::new(2);
     to.put("old", "1", Some("another row"));
-    let sink = to.receive(&*source, 64);
+    let sink = to.receive(&source, 64);
     assert_eq!(to.install(sink).unwrap(), rows("r6"), "those at the snapshot, not later ones");
     assert_eq!(to.machine.internal_rows().unwrap(), rows("r6"));
     assert_eq!(to.reopen().machine.internal_rows().unwrap(), rows("r6"));
@@ -264,9 +263,9 @@ fn a_snapshot_that_is_not_newer_is_refused() {
     for n in 1..=5 {
         to.put("k", &n.to_string(), Some("r"));
     }
-    let sink = to.receive(&*source, 1_000);
+    let sink = to.receive(&source, 1_000);
     to.put("k", "6", Some("r"));
-    let refused = to.machine.begin_install(source.meta()).err().unwrap();
+    let refused = to.machine.begin_install(&source.meta).err().unwrap();
     assert!(refused.contains("applied already"), "{refused}");
     let refused = to.install(sink).unwrap_err();
     assert!(refused.contains("applied already"), "{refused}");
@@ -283,15 +282,15 @@ fn a_damaged_or_incomplete_stream_changes_nothing() {
     for at in (0..stream.len()).step_by(5) {
         let mut bad = stream.to_vec();
         bad[at] ^= 0x20;
-        let mut sink = to.machine.begin_install(source.meta()).unwrap();
-        let write = sink.write(0, bad.into());
+        let mut sink = to.machine.begin_install(&source.meta).unwrap();
+        let write = sink.files.write(0, bad.into());
         // A table is checked when its last piece is written.
-        let written = to.run(Lane::Maintenance, write);
+        let written = to.run(Lane::Maintenance, || write.run());
         assert!(written.is_err() || to.install(sink).is_err(), "byte {at}");
     }
-    let mut sink = to.machine.begin_install(source.meta()).unwrap();
-    let write = sink.write(0, stream.slice(..stream.len() - 1));
-    to.run(Lane::Maintenance, write).unwrap();
+    let mut sink = to.machine.begin_install(&source.meta).unwrap();
+    let write = sink.files.write(0, stream.slice(..stream.len() - 1));
+    to.run(Lane::Maintenance, || write.run()).unwrap();
     let refused = to.install(sink).unwrap_err();
     assert!(refused.contains("not complete"), "{refused}");
 
@@ -299,7 +298,7 @@ fn a_damaged_or_incomplete_stream_changes_nothing() {
     assert_eq!(to.machine.applied().0, LogIndex(1));
     to.put("new", "2", None);
     to.flush();
-    let sink = to.receive(&*source, 1_000);
+    let sink = to.receive(&source, 1_000);
     to.install(sink).unwrap();
     assert_eq!(to.all(), expected());
 }
@@ -309,11 +308,11 @@ fn pieces_out_of_order_are_refused() {
     let mut from = sender();
     let source = from.machine.file_snapshot(membership()).unwrap();
     let mut to = Place::new(2);
-    let total = source.meta().bytes as usize;
+    let total = source.meta.bytes as usize;
     for (offset, len) in [(1, 1), (0, total + 1)] {
-        let mut sink = to.machine.begin_install(source.meta()).unwrap();
-        let write = sink.write(offset, vec![0; len].into());
-        let fault = to.run(Lane::Maintenance, write).unwrap_err();
+        let mut sink = to.machine.begin_install(&source.meta).unwrap();
+        let write = sink.files.write(offset, vec![0; len].into());
+        let fault = to.run(Lane::Maintenance, || write.run()).unwrap_err();
         assert!(fault.to_string().contains("bytes at offset"), "{fault}");
     }
 }
@@ -329,7 +328,7 @@ fn a_source_stays_readable_while_its_machine_moves_on() {
     assert_eq!(from.run(Lane::Read, source.read(0, usize::MAX)).unwrap(), stream);
     from.sim.jobs.hold(Lane::Flush, false);
     from.settle();
-    assert_eq!(from.machine.durable_applied().0, LogIndex(7));
+    assert_eq!(from.machine.flushed_applied().0, LogIndex(7));
     // And after everything was replaced.
     let mut other = Place::new(9);
     for n in 0..20 {
@@ -337,7 +336,7 @@ fn a_source_stays_readable_while_its_machine_moves_on() {
     }
     other.flush();
     let theirs = other.machine.file_snapshot(membership()).unwrap();
-    let sink = from.receive(&*theirs, 1_000);
+    let sink = from.receive(&theirs, 1_000);
     from.install(sink).unwrap();
     from.machine.maintain(Nanos::ZERO, false);
     from.settle();
@@ -352,7 +351,7 @@ fn an_install_behind_a_running_flush_wins() {
         let source = from.machine.file_snapshot(membership()).unwrap();
         let mut to = Place::new(2);
         to.put("old", "1", None);
-        let sink = to.receive(&*source, 1_000);
+        let sink = to.receive(&source, 1_000);
         to.sim.jobs.hold(held, true);
         to.machine.maintain(Nanos::ZERO, true);
         to.settle();
@@ -360,7 +359,7 @@ fn an_install_behind_a_running_flush_wins() {
         to.machine.maintain(Nanos::ZERO, true);
         to.sim.jobs.hold(held, false);
         let heard = to.settle();
-        assert!(matches!(heard.last(), Some(MachineOutcome::Installed { .. })));
+        assert!(matches!(heard.last(), Some(JobOutcome::SnapshotInstalled { .. })));
         to.machine.maintain(Nanos::ZERO, true);
         assert!(to.settle().is_empty(), "nothing is left to flush");
         assert_eq!(to.all(), expected());
@@ -385,7 +384,7 @@ fn reads_below_what_the_snapshot_can_answer_are_refused() {
     }
     from.flush();
     let source = from.machine.file_snapshot(membership()).unwrap();
-    let sink = to.receive(&*source, 1_000);
+    let sink = to.receive(&source, 1_000);
     to.install(sink).unwrap();
     assert_eq!(to.machine.oldest_readable_seq(), SequenceNumber(6));
     let fault = to.get(b"k", Some(held)).unwrap_err();
@@ -425,13 +424,15 @@ impl Place {
         batch.delete_range(b"", end.as_bytes()).unwrap();
         batch.put(b"x", &[round]).unwrap();
         let user = BatchRef::parse(batch.as_bytes()).unwrap();
-        self.machine.apply(self.machine.applied().0.next(), Term(1), Some(user), &row);
+        let index = self.machine.applied().0.next();
+        self.machine.apply(index, Term(1), Some(user), &row);
 
         let plain = KeyVersion::first(seq(5));
         let lease = LeaseId::ZERO;
         let put = txn::Change::Put { value: vec![round; 3], before: Some(plain), lease };
         let changes = [(b"x".to_vec(), put), (b"n".to_vec(), txn::Change::Delete)];
-        self.machine.apply_txn(self.machine.applied().0.next(), Term(1), &changes, &row);
+        let index = self.machine.applied().0.next();
+        self.machine.apply_txn(index, Term(1), &changes, &row);
 
         let range_delete = ChangeKind::DeleteRange { end: clipped_end.into() };
         let second = KeyVersion::next(Some(plain), seq(7), lease);
@@ -474,7 +475,7 @@ fn history_is_the_same_in_memory_in_tables_and_after_an_install() {
 
     let source = place.machine.file_snapshot(membership()).unwrap();
     let mut other = Place::new(2);
-    let sink = other.receive(&*source, 1 << 20);
+    let sink = other.receive(&source, 1 << 20);
     other.install(sink).unwrap();
     other.machine.keep_history(Some(SequenceNumber(1)));
     other.check_history(1, &flushed);

@@ -97,7 +97,7 @@ fn check_serves(disk: &SimDisk, incarnation: u64, tail: bool, context: &str) {
     assert_eq!(host.driver().node.role(), Role::Leader, "{context}");
     assert_eq!(host.driver().node.raft().membership(), &Membership::of_voters([me]), "{context}");
     let applied = host.driver().node.applied();
-    let (_, members) = host.driver().node.router.cx.replica.rows().members_at(applied).unwrap();
+    let (_, members) = host.driver().node.cx.replica.rows().members_at(applied).unwrap();
     assert_eq!(members, &Membership::of_voters([me]), "{context}: the row of the members");
     for id in 1..=60 {
         assert!(has(&mut host, &format!("key{id:02}")), "{context}: key {id}");
@@ -186,7 +186,7 @@ fn what_older_software_refuses_of_a_recovery_is_soon_in_a_table() {
     recover(&disk, NEW).unwrap();
     for flushed in [false, true] {
         let mut host = open(&disk).unwrap();
-        let features = host.driver().node.router.cx.replica.rows().features();
+        let features = host.driver().node.cx.replica.rows().features();
         assert_eq!(features & crate::types::FEATURE_SEQ_STEP != 0, flushed, "what tables hold");
         host.driver().pass(1_100);
     }

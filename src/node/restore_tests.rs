@@ -115,7 +115,7 @@ fn check_restored(disk: &SimDisk, incarnation: u64, context: &str) {
     put(&mut host, "anew");
     assert!(host.driver().node.last_seq().0 > RECOVERED_SEQ_STEP, "{context}: a number of its own");
     let applied = host.driver().node.applied();
-    let (_, row) = host.driver().node.router.cx.replica.rows().members_at(applied).unwrap();
+    let (_, row) = host.driver().node.cx.replica.rows().members_at(applied).unwrap();
     assert_eq!(row, &members, "{context}: the row of the members");
 }
 

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::machine_tests::Place;
-use crate::replica::machine::*;
+use crate::replica::machine::Machine;
 use crate::replica::rows::sessions::{
     SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
 };
@@ -54,7 +54,7 @@ fn outcome_at(index: u64) -> SessionOutcome {
 
 fn apply_unconditional(
     replicated: &mut Replicated,
-    machine: &mut EngineMachine,
+    machine: &mut Machine,
     at: (LogIndex, Term),
     batch: BatchRef<'_>,
 ) -> Outcome {
@@ -413,7 +413,10 @@ fn replicas_with_and_without_flushes_come_to_the_same_outcomes_rows_and_sequence
                 flushing.place.flush();
             }
         }
-        assert_eq!(in_memory.place.machine.internal_rows(), flushing.place.machine.internal_rows());
+        assert_eq!(
+            in_memory.place.machine.internal_rows().unwrap(),
+            flushing.place.machine.internal_rows().unwrap()
+        );
         assert_eq!(in_memory.place.machine.last_seq(), flushing.place.machine.last_seq());
         assert_eq!(in_memory.place.machine.applied(), flushing.place.machine.applied());
     }
@@ -467,7 +470,7 @@ fn pitfall_26_a_replica_that_got_everything_as_a_snapshot_recognizes_a_retry() {
 
     let mut to = Place::new(2);
     let mut theirs = Replicated::from_rows(4, &[]).unwrap();
-    let sink = to.receive(&*source, 64);
+    let sink = to.receive(&source, 64);
     let rows = to.install(sink).unwrap();
     theirs.installed(in_force.clone(), &rows).unwrap();
     assert_eq!(theirs.members_at(LogIndex(3)), Some(&in_force));

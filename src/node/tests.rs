@@ -842,7 +842,7 @@ fn the_same_seed_gives_the_same_trace_of_effects() {
 fn asked_for_a_snapshot(members: Membership) -> Cluster {
     let mut cluster = with_log(&[put_batch("k", "v")], on_disk);
     let node = &mut cluster.driver(1).node;
-    let (core, sender, _) = node.router.cx.replica.parts_mut();
+    let (core, sender, _) = node.cx.replica.parts_mut();
     core.replicated = Replicated::default();
     core.replicated.bootstrap((LogIndex::ZERO, members));
     let other = ReplicaId { node: NodeId(2), incarnation: 2 };
@@ -856,7 +856,7 @@ fn asked_for_a_snapshot(members: Membership) -> Cluster {
 fn a_snapshot_with_the_members_of_another_cluster_is_not_sent_but_waits_for_a_flush() {
     let old = [1, 2].map(|node| ReplicaId { node: NodeId(node), incarnation: 6 });
     let cluster = asked_for_a_snapshot(Membership::of_voters(old));
-    let sender = &cluster.node(1).router.cx.replica.sender;
+    let sender = &cluster.node(1).cx.replica.sender;
     assert!(sender.wants_flush() && sender.status(Nanos::ZERO).is_empty());
 }
 
@@ -867,14 +867,14 @@ fn a_snapshot_of_nobody_is_not_sent_but_waits_for_a_flush() {
     let mut cluster = asked_for_a_snapshot(Membership::new());
     let node = &mut cluster.driver(1).node;
     assert!(
-        node.router.cx.replica.sender.wants_flush()
-            && node.router.cx.replica.sender.status(Nanos::ZERO).is_empty()
+        node.cx.replica.sender.wants_flush()
+            && node.cx.replica.sender.status(Nanos::ZERO).is_empty()
     );
     // The flush was behind the entry that says who the members are.
     let members = Membership::of_voters([node.replica()]);
-    let (core, sender, _) = node.router.cx.replica.parts_mut();
+    let (core, sender, _) = node.cx.replica.parts_mut();
     core.replicated = Replicated::default();
     core.replicated.bootstrap((LogIndex(1), members));
     sender.start_transfers(core, &mut Step::new(Nanos(2), &mut Vec::new()));
-    assert_eq!(node.router.cx.replica.sender.status(Nanos::ZERO).len(), 1);
+    assert_eq!(node.cx.replica.sender.status(Nanos::ZERO).len(), 1);
 }

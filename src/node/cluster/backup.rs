@@ -41,7 +41,7 @@ enum Backup {
     /// A task works for this request.
     Working(Ticket),
     /// Since this time.
-    Idle(Box<dyn SnapshotSource>, Nanos),
+    Idle(SnapshotSource, Nanos),
 }
 
 impl Backup {
@@ -91,7 +91,7 @@ impl Backups {
                 return bad("the backup was interrupted by a lost connection or a long pause; \
                     make a new one");
             }
-            (BackupRead::Piece(at), Some(Backup::Idle(source, _))) if at >= source.meta().bytes => {
+            (BackupRead::Piece(at), Some(Backup::Idle(source, _))) if at >= source.meta.bytes => {
                 return bad("the offset is after the end of the backup");
             }
             _ => {}
@@ -145,7 +145,7 @@ impl Backups {
         };
 
         with(|cx| {
-            let Some(head) = source.as_deref().and_then(|source| head_of(cx, source)) else {
+            let Some(head) = source.as_ref().and_then(|source| head_of(cx, source)) else {
                 let message = "this node has no data yet; use a member of the cluster";
                 return Err(ticket.refusal(ErrorCode::BadRequest, message));
             };
@@ -161,7 +161,7 @@ impl Backups {
         ticket: &Slot,
         through: LogIndex,
         no_space: String,
-    ) -> Result<Option<Box<dyn SnapshotSource>>, Refusal> {
+    ) -> Result<Option<SnapshotSource>, Refusal> {
         let conn = ticket.origin.conn;
         let is_taken = {
             let Progress { by_connection, is_building, in_memory } = &*self.0.borrow();
@@ -177,22 +177,24 @@ impl Backups {
 
         let members = with(|cx| cx.replica.rows().members_at(through).cloned());
         let Some(members) = members.filter(|(_, all)| !all.is_empty()) else { return Ok(None) };
-        let build = with(|cx| cx.replica.machine().unflushed_snapshot(through, members));
+        let build = with(|cx| cx.replica.machine().unflushed_snapshot(through));
         let build = build.ok_or_else(|| ticket.refusal(ErrorCode::NoSpace, no_space))?;
 
         self.0.borrow_mut().in_memory = Some(conn);
         self.0.borrow_mut().is_building = true;
-        let built = tasks::job(Lane::Flush, build).await;
+        let built = tasks::job(Lane::Flush, || build.run()).await;
         self.0.borrow_mut().is_building = false;
-        built.map(Some).map_err(|fault| ticket.refusal(ErrorCode::ReadError, fault.to_string()))
+        let files =
+            built.map_err(|error| ticket.refusal(ErrorCode::ReadError, error.to_string()))?;
+        Ok(Some(SnapshotSource::new(files, members)))
     }
 }
 
 /// The reply to a request, and the source of the pieces that remain.
-type Part = Result<(Response, Option<Box<dyn SnapshotSource>>), Refusal>;
+type Part = Result<(Response, Option<SnapshotSource>), Refusal>;
 
-async fn read_piece(ticket: &Slot, source: Box<dyn SnapshotSource>, offset: u64) -> Part {
-    let left = source.meta().bytes - offset;
+async fn read_piece(ticket: &Slot, source: SnapshotSource, offset: u64) -> Part {
+    let left = source.meta.bytes - offset;
     let read = source.read(offset, left.min(PIECE_BYTES as u64) as usize);
     let source = (left > PIECE_BYTES as u64).then_some(source);
 
@@ -205,7 +207,7 @@ async fn read_piece(ticket: &Slot, source: Box<dyn SnapshotSource>, offset: u64)
 /// Whether everything up to this entry is in sstables, or why it cannot be; `None` until then.
 pub(super) fn flushed(cx: &Context, through: LogIndex) -> Option<Result<(), String>> {
     let machine = cx.replica.machine();
-    if machine.durable_applied().0 >= through {
+    if machine.flushed_applied().0 >= through {
         return Some(Ok(()));
     }
     let reason = machine.read_only_reason()?;
@@ -213,13 +215,13 @@ pub(super) fn flushed(cx: &Context, through: LogIndex) -> Option<Result<(), Stri
 }
 
 /// Pins the sstables of the last flush.
-fn pin(cx: &mut Context) -> Option<Box<dyn SnapshotSource>> {
+fn pin(cx: &mut Context) -> Option<SnapshotSource> {
     let members = cx.replica.durable_membership().filter(|(_, all)| !all.is_empty())?.clone();
     cx.replica.machine_mut().file_snapshot(members)
 }
 
-fn head_of(cx: &Context, source: &dyn SnapshotSource) -> Option<RegionHead> {
-    let meta = source.meta();
+fn head_of(cx: &Context, source: &SnapshotSource) -> Option<RegionHead> {
+    let meta = &source.meta;
     let regions = cx.replica.rows().regions();
     Some(RegionHead {
         region: regions.id().unwrap_or(RegionId::FIRST),

@@ -78,7 +78,7 @@ impl Comparison {
         if self.others.is_empty() {
             return;
         }
-        let state = (cx.replica.machine().durable_applied().0, cx.replica.apply.checksum.origin());
+        let state = (cx.replica.machine().flushed_applied().0, cx.replica.apply.checksum.origin());
         if std::mem::replace(&mut self.saved, state) == state {
             return;
         }

@@ -43,8 +43,8 @@ use beachdb_engine::{Scrub, ScrubReport};
 use beachdb_env::{Lane, RESERVE_FILE_NAME};
 use beachdb_proto as proto;
 use beachdb_proto::Refusal;
-use beachdb_proto::Reply;
 use beachdb_proto::{ErrorCode, Response};
+use beachdb_wal::LogKind;
 use serde::Serialize;
 use std::cell::RefCell;
 use std::path::{Component, Path, PathBuf};
@@ -166,16 +166,12 @@ impl Maintenance {
 
     /// ADMIN compact arrived.
     pub fn compact(&mut self, cx: &mut Context, arrival: &Arrival, (start, end): (&[u8], &[u8])) {
-        let response = if cx.replica.machine_mut().compact(start, end) {
-            log::info!("compaction: requested by an operator");
-            if start.is_empty() && end.is_empty() {
-                cx.replica.purge_log(cx.now, &mut cx.out);
-            }
-            Reply::Done(commands::done(cx))
-        } else {
-            refusal("this node has no files to compact").into()
-        };
-        cx.reply_unadmitted(arrival, response);
+        cx.replica.machine_mut().compact(start, (!end.is_empty()).then_some(end));
+        log::info!("compaction: requested by an operator");
+        if start.is_empty() && end.is_empty() {
+            cx.replica.purge_log(cx.now, &mut cx.out);
+        }
+        cx.reply_unadmitted(arrival, commands::done(cx));
         cx.replica.machine_mut().maintain(cx.now, false);
     }
 
@@ -192,9 +188,7 @@ impl Maintenance {
             return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
         }
         let log_dir = cx.replica.config().dir.join("raft");
-        let Some(scrub) = cx.replica.machine_mut().scrub(log_dir) else {
-            return Err(refusal("this node has no files to check"));
-        };
+        let scrub = cx.replica.machine().scrub(Some((LogKind::RaftLog, log_dir)));
         let rate = (rate > 0).then_some(rate);
         log::info!("verify: begins bytes={}", scrub.report().total_bytes);
         let report = scrub.report().clone();
@@ -238,7 +232,7 @@ async fn make_checkpoint(
             replica: cx.replica.id(),
             members,
         };
-        cx.replica.machine_mut().checkpoint(dir.to_owned(), origin)
+        Some(cx.replica.machine().checkpoint(dir.to_owned(), Some(origin)))
     });
     let no_files = || (ErrorCode::BadRequest, "this node has no files to copy".to_owned());
     let mut work = Box::new(work.ok_or_else(no_files)?);

@@ -73,7 +73,7 @@ impl Queries {
         let next_part = pager.resume_key().map(|key| UsageCursor { key, below: None });
 
         let read = move || {
-            let page = read()?;
+            let page = read.run()?;
             Ok::<_, ReadFault>(UsagePage { next: page.next.or(next_part), ..page }.encode())
         };
 

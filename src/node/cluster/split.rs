@@ -27,7 +27,8 @@ use super::maintenance::Maintenance;
 use crate::identity::is_cluster_id;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;
-use crate::replica::machine::{Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
+use crate::replica::machine::Machine;
+use crate::replica::machine::{Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
@@ -134,7 +135,7 @@ impl SplitRequest {
     }
 
     /// Continues the search at `resume`. Without one, it starts the flush.
-    fn advance(&mut self, machine: &mut dyn Machine, resume: Option<Vec<u8>>) {
+    fn advance(&mut self, machine: &mut Machine, resume: Option<Vec<u8>>) {
         self.stage = match resume {
             Some(key) => Stage::Searching(key),
             None => {
@@ -289,13 +290,9 @@ impl Splits {
                 }
             }
             (Stage::Flushing(through), ..)
-                if cx.replica.machine().durable_applied().0 < *through => {}
+                if cx.replica.machine().flushed_applied().0 < *through => {}
             (Stage::Flushing(_), _, None) => {
-                let (kept, all) = cx
-                    .replica
-                    .machine()
-                    .pin_tables()
-                    .map_or((0, 0), |tables| tables.bytes_before(&split.key));
+                let (kept, all) = cx.replica.machine().pin_tables().bytes_before(&split.key);
                 let index = cx.replica.machine().applied().0;
                 self.end_split(
                     cx,

@@ -45,11 +45,7 @@ fn read_ahead_for_entries_that_are_truncated_changes_no_verdict() {
     assert!(matches!(cluster.answer(new, create), Response::Written { .. }));
     cluster.pass(500);
     for node in 1..=3 {
-        assert_eq!(
-            cluster.node(node).router.cx.replica.apply.conditions().keys().len(),
-            0,
-            "node {node}"
-        );
+        assert_eq!(cluster.node(node).cx.replica.apply.conditions().keys().len(), 0, "node {node}");
     }
     cluster.same_state();
 }

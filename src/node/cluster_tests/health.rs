@@ -12,7 +12,7 @@ impl Cluster {
     /// A cluster whose nodes exchange pulses, and its leader.
     fn watched(nodes: u64, moves_leader: bool) -> (Self, u64) {
         let (mut cluster, leader) = Self::with_leader(nodes, |_| {});
-        (1..=nodes).for_each(|node| cluster.driver(node).node.router.health.turn_on(moves_leader));
+        (1..=nodes).for_each(|node| cluster.driver(node).node.health.turn_on(moves_leader));
         cluster.pass(1_000);
         (cluster, leader)
     }
@@ -165,7 +165,7 @@ fn sync_that_spans_a_pause_is_no_stall() {
     cluster.driver(paused).node.note_stand_still(now);
     cluster.pass(1_000);
 
-    let router = &cluster.node(paused).router;
+    let router = cluster.node(paused);
     let health = serde_json::to_value(router.health.status(&router.cx)).unwrap();
     for field in ["resumed_ms", "longest_sync_ms"] {
         assert!((500..=1_000).contains(&health[field].as_u64().unwrap()), "{health}");
@@ -205,7 +205,7 @@ fn tie_breaker_leads_only_while_no_other_voter_can() {
     let (mut cluster, first) = Cluster::with_leader(3, |config| {
         config.raft.election_timeout_ns *= if config.node_id == NodeId(1) { 5 } else { 1 };
     });
-    (1..=3).for_each(|node| cluster.driver(node).node.router.health.turn_on(true));
+    (1..=3).for_each(|node| cluster.driver(node).node.health.turn_on(true));
     cluster.pass(2_000);
     let second = 5 - first;
     cluster.admin(first, Admin::Transfer(None)).unwrap();

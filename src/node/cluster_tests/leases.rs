@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     pub(super) fn has_lease(&self, node: u64, id: LeaseId) -> bool {
-        self.node(node).router.cx.replica.rows().leases().get(id).is_some()
+        self.node(node).cx.replica.rows().leases().get(id).is_some()
     }
 
     fn lease_keys(&mut self, node: u64, id: LeaseId) -> Result<Vec<String>, ErrorCode> {
@@ -362,7 +362,7 @@ fn full_lease_is_judged_alike_after_restarts() {
     fill(&mut cluster, 1);
     cluster.same_state();
     let attachments =
-        |node| cluster.node(node).router.cx.replica.rows().leases().get(id).unwrap().attachments;
+        |node| cluster.node(node).cx.replica.rows().leases().get(id).unwrap().attachments;
     assert_eq!(attachments(follower), attachments(leader));
 }
 

@@ -93,8 +93,7 @@ fn history_does_not_stop_apply_at_the_limit_for_range_deletes() {
     let now = cluster.now();
     let mut out = Vec::new();
     let node = &mut cluster.driver(alone).node;
-    let stepped =
-        node.router.cx.replica.step_raft(now, beachdb_raft::Event::Propose(batches), &mut out);
+    let stepped = node.cx.replica.step_raft(now, beachdb_raft::Event::Propose(batches), &mut out);
     assert!(out.is_empty() && matches!(stepped.answer, Ok(Some(_))));
     let last = node.log().last().0;
     cluster.pass(60_000);

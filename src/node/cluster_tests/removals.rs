@@ -228,7 +228,7 @@ fn stopped_member_learns_its_removal_from_the_last_voter() {
 
     // After a flush, the next start does not apply the removal again.
     cluster.ask(leader, Request::Admin(AdminRequest::Compact { start: b"", end: b"" }));
-    let durable = cluster.node(leader).router.cx.replica.durable_membership().unwrap();
+    let durable = cluster.node(leader).cx.replica.durable_membership().unwrap();
     assert_eq!(durable.1.voter_count(), 1);
     cluster.crash(leader, CrashKind::PowerLoss);
     cluster.restart(leader);

@@ -93,7 +93,7 @@ fn stale_read_is_served_without_a_commit_record_when_all_is_flushed() {
     cluster.pass(5_000);
     let node = cluster.another(leader);
     let ends =
-        (cluster.node(node).machine().durable_applied().0, cluster.node(node).log().last().0);
+        (cluster.node(node).machine().flushed_applied().0, cluster.node(node).log().last().0);
     assert_eq!(ends.0, ends.1, "all is flushed");
     (1..=3).for_each(|each| cluster.crash(each, CrashKind::Process));
     cluster.forget_commit(node);
@@ -137,7 +137,7 @@ fn snapshot_waits_for_a_slow_follower_but_not_for_a_dead_one() {
     for dies in [false, true] {
         let (mut cluster, leader) = Cluster::with_leader(3, tiny);
         let follower = cluster.another(leader);
-        let counters = |it: &Cluster| it.node(leader).router.cx.replica.sender.counters();
+        let counters = |it: &Cluster| it.node(leader).cx.replica.sender.counters();
         crash_and_outgrow(&mut cluster, leader, follower);
 
         // The follower accepts a snapshot only after it has checked its space, in the same lane.

@@ -57,7 +57,7 @@ fn with_follower() -> (Cluster, u64, u64) {
 /// A node that restarts after a flush reads the roles and alarms from their rows.
 fn assert_rows_are_complete(cluster: &mut Cluster, node: u64) {
     let state = |cluster: &Cluster| {
-        let replicated: &Replicated = cluster.node(node).router.cx.replica.rows();
+        let replicated: &Replicated = cluster.node(node).cx.replica.rows();
         (replicated.users().clone(), replicated.alarms().clone())
     };
     let before = state(cluster);
@@ -173,8 +173,7 @@ fn role_of_the_admins_cannot_be_taken_from_the_last_one() {
 fn last_admin_stays_if_only_the_flag_of_a_node_requires_logins() {
     let (mut cluster, leader, _) = with_follower();
     apply(&mut cluster, leader, [AccessChange::Require(false)]);
-    cluster.driver(leader).node.router.cx.replica.parts_mut().0.config.logins =
-        crate::Logins::Required;
+    cluster.driver(leader).node.cx.replica.parts_mut().0.config.logins = crate::Logins::Required;
     for removal in [
         AccessChange::Delete("root".into()),
         role("root", RoleStep::Unassign("root".into())),

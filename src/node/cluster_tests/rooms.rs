@@ -12,7 +12,7 @@ fn with_reserve_of_8_mib() -> (Cluster, u64, [u64; 2]) {
         config.segment_bytes = MIB;
         config.reserve_bytes = 8 * MIB;
     });
-    (1..=3).for_each(|node| cluster.driver(node).node.router.health.turn_on(false));
+    (1..=3).for_each(|node| cluster.driver(node).node.health.turn_on(false));
     cluster.put(leader, "first", "1");
     cluster.pass(2_000);
     let followers = cluster.others(leader).try_into().expect("three nodes");
@@ -182,7 +182,7 @@ fn put_is_checked_again_before_it_enters_the_log() {
 
 #[test]
 fn followers_make_room_only_while_their_leader_wants_it() {
-    let is_short = |cluster: &Cluster, node| cluster.node(node).router.cx.replica.space.is_short();
+    let is_short = |cluster: &Cluster, node| cluster.node(node).cx.replica.space.is_short();
     for loses_leader in [false, true] {
         let (mut cluster, leader, followers) = with_reserve_of_8_mib();
         let hash = |n: u64| beachdb_base::hash::key_hash(&n.to_be_bytes());
@@ -210,5 +210,5 @@ fn followers_free_nothing_for_a_put_that_can_never_fit() {
     shrink(&mut cluster, &followers, 9 * MIB);
     assert_eq!(put(&mut cluster, leader, "a", 7 * MIB), Err(ErrorCode::NoSpace));
     cluster.pass(3_000);
-    assert!(!cluster.node(followers[0]).router.cx.replica.space.is_short());
+    assert!(!cluster.node(followers[0]).cx.replica.space.is_short());
 }

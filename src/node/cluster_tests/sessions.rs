@@ -11,7 +11,7 @@ use beachdb_raft::LogView;
 impl Cluster {
     /// The offset that this cluster has, or will get.
     pub(super) fn session_offset(&self, node: u64) -> u64 {
-        NewHistory::new(self.node(node).router.cx.replica.cluster_uid(), None, 0).session_offset()
+        NewHistory::new(self.node(node).cx.replica.cluster_uid(), None, 0).session_offset()
     }
 }
 
@@ -91,7 +91,7 @@ fn register_as(cluster: &mut Cluster, node: u64, conn: u64) -> u64 {
 }
 
 fn has_shares(cluster: &Cluster, node: u64) -> bool {
-    cluster.node(node).router.cx.replica.rows().features() & FEATURE_SESSION_SHARES != 0
+    cluster.node(node).cx.replica.rows().features() & FEATURE_SESSION_SHARES != 0
 }
 
 /// Guarantee: S6
@@ -115,7 +115,7 @@ fn sessions_of_other_users_are_not_displaced() {
         assert_eq!(code(&written), None, "session {id}");
     }
     cluster.same_state();
-    assert_eq!(cluster.node(follower).router.cx.replica.rows().session_stats().outcomes, 4);
+    assert_eq!(cluster.node(follower).cx.replica.rows().session_stats().outcomes, 4);
 }
 
 #[test]
@@ -157,8 +157,8 @@ fn first_session_waits_for_a_change_of_members() {
         let followers = cluster.others(leader);
         followers.iter().for_each(|it| cluster.hold(*it, Lane::Log, true));
         let moved = cluster.replica(followers[0]);
-        cluster.driver(leader).node.router.cx.replica.request_address(moved, "moved:1".into());
-        cluster.run_until(500, |it| it.node(leader).router.cx.replica.blocks_sessions());
+        cluster.driver(leader).node.cx.replica.request_address(moved, "moved:1".into());
+        cluster.run_until(500, |it| it.node(leader).cx.replica.blocks_sessions());
 
         let origin = cluster.send(node, Request::Register);
         followers.iter().for_each(|it| cluster.hold(*it, Lane::Log, false));

@@ -107,7 +107,7 @@ fn nodes_whose_logs_are_full_elect_one_of_them_when_the_leader_is_lost() {
     for n in 0..200 {
         cluster.send_put(old, &format!("key-{n}"), &"x".repeat(1_000));
     }
-    assert!(full.iter().all(|node| cluster.node(*node).router.cx.replica.space.log_is_full()));
+    assert!(full.iter().all(|node| cluster.node(*node).cx.replica.space.log_is_full()));
     cluster.crash(old, CrashKind::PowerLoss);
     let new = cluster.elect();
     assert_eq!(cluster.get(new, "a").as_deref(), Some("1"));
@@ -231,7 +231,7 @@ fn full_follower_leaves_room_to_compact() {
     for n in 0..500 {
         put_patiently(&mut cluster, &format!("key-{}", n % 10), &"x".repeat(8_000));
     }
-    let space = &cluster.node(follower).router.cx.replica.space;
+    let space = &cluster.node(follower).cx.replica.space;
     assert!(space.is_low() && !space.log_is_full());
     assert!(space.free_bytes() > Some(64 << 10), "{:?}", space.free_bytes());
     cluster.driver(follower).node.machine_mut().release_snapshot(pinned);

@@ -2,6 +2,7 @@
 //! memory.
 
 use super::*;
+use crate::replica::machine::VersionedSlice;
 use crate::testing::TxnSource;
 use crate::testing::txn_model::{Keys, TxnModel};
 use crate::{FEATURE_LEASES, SliceRange};
@@ -235,7 +236,7 @@ fn txn_range_check_is_the_same_on_every_replica() {
             let shrink = WriteBatch::keys(&KeysChange::Shrink("x".into()));
             let propose = beachdb_raft::Event::Propose(vec![shrink.into_bytes().into()]);
             let now = cluster.now();
-            let replica = &mut cluster.driver(leader).node.router.cx.replica;
+            let replica = &mut cluster.driver(leader).node.cx.replica;
             assert!(matches!(replica.step_raft(now, propose, &mut Vec::new()).answer, Ok(Some(_))));
             let txn = Txn { then_ops: ops.to_vec(), ..Txn::default() };
             let error = cluster.txn(origin, &txn).unwrap_err();
@@ -251,7 +252,7 @@ fn txn_range_check_is_the_same_on_every_replica() {
 #[test]
 fn refused_txn_records_its_use_of_leases() {
     let (mut cluster, alone) = Cluster::with_leader(1, |_| {});
-    let features = |cluster: &Cluster| cluster.node(alone).router.cx.replica.rows().features();
+    let features = |cluster: &Cluster| cluster.node(alone).cx.replica.rows().features();
     assert_eq!(features(&cluster) & FEATURE_LEASES, 0);
 
     let update = TxnOp::Update { key: "missing".into(), value: None, lease: None };

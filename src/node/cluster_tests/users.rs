@@ -282,7 +282,7 @@ fn a_session_that_was_asked_for_before_its_user_was_known_is_not_everybodys() {
         panic!("root may write");
     };
     assert_eq!(
-        cluster.node(alone).router.cx.replica.rows().session_owner(session.client_id),
+        cluster.node(alone).cx.replica.rows().session_owner(session.client_id),
         Some("root")
     );
 }

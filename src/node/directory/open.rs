@@ -35,8 +35,8 @@ use crate::identity::{IdentityFile, Origin};
 use crate::node::Node;
 use crate::replica::Parts;
 use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries};
-use crate::replica::machine::Capacity;
-use crate::{Bootstrap, EngineMachine, Identity, IdentityError, NodeConfig, Replicated, RowError};
+use crate::replica::machine::Machine;
+use crate::{Bootstrap, Identity, IdentityError, NodeConfig, Replicated, RowError};
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, Term};
 use beachdb_engine::{Engine, EngineError, EngineOptions};
@@ -403,7 +403,7 @@ impl Node {
         let installed = engine.installed_from_snapshot() == Some((index, term));
         let rows = engine.each_internal_row().map(|row| row.map_err(of_engine));
         let replicated = Replicated::read(config.max_sessions, rows)?;
-        let machine = EngineMachine::new(engine);
+        let machine = Machine::new(engine);
         let RaftLogRecovery {
             mut hard_state,
             mut memberships,
@@ -445,22 +445,21 @@ impl Node {
             memberships,
             users_changed,
             cluster,
-            machine: Box::new(machine),
+            machine,
             replicated,
             lock: Some(lock),
             recovery: lines,
         };
         let mut node = Self::from_parts(config, env, parts);
-        let members_at =
-            node.router.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
-        node.router.cx.replica.lifecycle_mut().resume(origin, left, members_at);
-        node.router.cx.replica.resume_voters();
-        node.router.cluster.removals.resume(&node.router.cx.replica);
-        node.router.cluster.comparison.resume(&mut node.router.cx.replica);
-        node.router.cluster.mixed_tokens = MixedTokens::open(&node.router.cx.replica);
-        node.router.cluster.inquiry = Inquiry::open(&node.router.cx.replica)?;
-        if node.is_inquiring() && !node.router.cluster.inquiry.asks_anybody() {
-            let replica = &mut node.router.cx.replica;
+        let members_at = node.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
+        node.cx.replica.lifecycle_mut().resume(origin, left, members_at);
+        node.cx.replica.resume_voters();
+        node.cluster.removals.resume(&node.cx.replica);
+        node.cluster.comparison.resume(&mut node.cx.replica);
+        node.cluster.mixed_tokens = MixedTokens::open(&node.cx.replica);
+        node.cluster.inquiry = Inquiry::open(&node.cx.replica)?;
+        if node.is_inquiring() && !node.cluster.inquiry.asks_anybody() {
+            let replica = &mut node.cx.replica;
             let file = IdentityFile::settled(replica.identity().clone());
             file.write(&*replica.env().disk, &dir)?;
             replica.lifecycle_mut().end_inquiry(None);
@@ -470,16 +469,16 @@ impl Node {
         if node.is_blank() {
             // After a power loss, the log may have the cluster's uid and nothing else. This node
             // has promised nothing to that cluster, which will send its uid again.
-            node.router.cx.replica.forget_cluster();
+            node.cx.replica.forget_cluster();
         }
         if !is_restored {
-            formation::compare_list(&node.router.cx.replica);
+            formation::compare_list(&node.cx.replica);
         }
         // A node with a seed has its own reason, which the driver logs.
-        let disk = &*node.router.cx.replica.env().disk;
+        let disk = &*node.cx.replica.env().disk;
         if node.state() != crate::NodeState::Blank
             && !disk.exists(&Seed::of(disk, &dir).dir())?
-            && let Some(waits) = readiness::waits_to_belong(&node.router.cx)
+            && let Some(waits) = readiness::waits_to_belong(&node.cx)
         {
             log::warn!("cluster: this node is not a member of a cluster yet reason={waits:?}");
         }

@@ -142,7 +142,9 @@ fn read_existing(
 ) -> Result<Vec<(txn::Entry, PutKind)>, DryRunError> {
     let mut existing = Vec::new();
     for (key, kind) in last_puts.iter().filter(|(key, _)| range.contains(key)) {
-        if let Some((version, value)) = replay.machine().get_versioned(key, None, true)?.wait()? {
+        if let Some((version, value)) =
+            replay.machine().get_versioned(key, None, usize::MAX)?.wait()?
+        {
             existing.push((txn::Entry::new(key.clone().into(), version, value), *kind));
         }
     }

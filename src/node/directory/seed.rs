@@ -167,7 +167,7 @@ impl Node {
     /// Reports that the directory has a seed whose data has this hash. Call it before the first
     /// step. Blocks.
     pub fn set_seed_hash(&mut self, hash: u64) {
-        let replica = &mut self.router.cx.replica;
+        let replica = &mut self.cx.replica;
         let log = Seed::of(&*replica.env().disk, &replica.config().dir).dir().join("raft");
 
         // The remains of an unused seed must not stop a member.
@@ -179,7 +179,7 @@ impl Node {
     /// Chooses the seed, and stops the node. The driver then opens the directory again. Blocks.
     pub fn choose_seed(&mut self) -> IoResult<()> {
         assert!(self.is_blank(), "the seed replaces the log");
-        let replica = &mut self.router.cx.replica;
+        let replica = &mut self.cx.replica;
         replica.set_phase(Phase::Stopped);
         Seed::of(&*replica.env().disk, &replica.config().dir).choose()
     }

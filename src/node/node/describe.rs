@@ -12,19 +12,18 @@ pub(super) fn of(replica: &Replica, subject: Subject) -> Description {
             term: replica.raft().term().0,
             commit: replica.raft().commit().0,
             applied: replica.machine().applied().0.0,
-            memtable_bytes: replica.machine().memory_bytes(),
+            memtable_bytes: replica.machine().memtable_bytes(),
             read_only: replica.read_only_reason(),
             read_fault: replica.read_faults().last().map(str::to_owned),
             alarms: replica.rows().alarms().members(),
         }),
         Subject::Stats => {
-            let engine = replica.machine().engine_stats();
-            let table_bytes = engine.as_ref().map_or(0, |engine| engine.table_bytes);
-            let is_compacting = engine.as_ref().is_some_and(|engine| engine.compaction_asked_for);
-            let is_stuck = engine.is_some_and(|engine| {
+            let engine = replica.machine().stats();
+            let (table_bytes, is_compacting) = (engine.table_bytes, engine.compaction_asked_for);
+            let is_stuck = {
                 let states = [engine.flush_state, engine.compaction_state];
                 states.iter().any(|it| matches!(*it, "waiting for space" | "failed"))
-            });
+            };
             let reserve = replica.config().reserve_bytes;
             let room_bytes = replica.space.free_bytes().map(|free| free.saturating_sub(reserve));
             Description::Stats { table_bytes, room_bytes, is_compacting, is_stuck }

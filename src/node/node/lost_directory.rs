@@ -1,7 +1,7 @@
 //! A node whose data directory is lost, or may be. It takes no writes, makes no promises to other
 //! nodes, and serves the reads that it can. See [`data_dir`](crate::replica::disk::data_dir).
 
-use super::router::Router;
+use super::Node;
 use crate::replica::Phase;
 use crate::requests::admission::Arrival;
 use crate::requests::reads::disk;
@@ -12,7 +12,7 @@ use beachdb_proto::{Command, Operation};
 use beachdb_raft::{self as raft};
 
 /// The timers that still run while the directory is in doubt.
-pub(super) fn wakeups(node: &Router) -> [Option<Nanos>; 4] {
+pub(super) fn wakeups(node: &Node) -> [Option<Nanos>; 4] {
     let cx = &node.cx;
     let data_dir = &cx.replica.space.data_dir;
     [
@@ -24,8 +24,8 @@ pub(super) fn wakeups(node: &Router) -> [Option<Nanos>; 4] {
 }
 
 /// Ends an event. `first` is the position of its first output.
-pub(super) fn end_event(node: &mut Router, first: usize) {
-    let Router { cx, requests, .. } = node;
+pub(super) fn end_event(node: &mut Node, first: usize) {
+    let Node { cx, requests, .. } = node;
     requests.drain_in_doubt(cx);
 
     // Other nodes must not rely on this one. So only a leader that hands over sends messages.
@@ -44,8 +44,8 @@ pub(super) fn end_event(node: &mut Router, first: usize) {
 }
 
 /// Handles one event in place of the usual steps.
-pub(super) fn route(node: &mut Router, event: Event) {
-    let Router { cx, requests, .. } = node;
+pub(super) fn route(node: &mut Node, event: Event) {
+    let Node { cx, requests, .. } = node;
     let hands_over = cx.replica.space.data_dir.hands_over();
     match event {
         Event::Admin { origin, deadline, .. } => {

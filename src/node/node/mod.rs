@@ -1,758 +1,477 @@
-//! [`Node`]: the methods that a driver may call. They pass the work to the [`Router`].
+//! [`Node`]: routes each command and event to its owner, and its consequences to the others.
 
-use crate::EngineMachine;
-use crate::cluster::claims;
-use crate::cluster::listed::{self};
-use crate::cluster::{Cluster, formation, inquiry, survey};
-use crate::identity::{Claim, IdentityFile};
+use crate::Action;
+use crate::cluster::health::Health;
+use crate::cluster::{Cluster, claims, inquiry, listed};
 use crate::replica::Parts;
-use crate::replica::Phase;
-use crate::replica::handshake::{self, Call, Receiver, Remarks};
-use crate::replica::lifecycle::Cause;
-use crate::replica::machine::Machine;
+use crate::replica::Stored;
+use crate::replica::jobs::Done;
+use crate::replica::{Phase, Replica};
+use crate::requests::Requests;
 use crate::requests::admission::Arrival;
-use crate::requests::admission::access;
-use crate::requests::admission::fair_queue::UserId;
+use crate::requests::admission::regions;
+use crate::requests::admission::{access, hello};
 use crate::requests::context::Context;
-use crate::requests::leadership;
-use crate::types::Event;
-use crate::{Action, MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};
-use crate::{
-    CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus, Neighbors,
-    NodeConfig, RegionVersion, Stats, Status, Tuning,
-};
-use crate::{IdentityError, NodeState};
-use beachdb_base::access::{Account, AccountKey, Verifier};
-use beachdb_base::recorder::TraceRing;
-use beachdb_base::region::{Region, RegionMap};
-use beachdb_base::trace::StageStats;
-use beachdb_base::{ClusterUid, LogIndex, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber};
-use beachdb_engine::Engine;
-use beachdb_env::Env;
-use beachdb_proto as proto;
-use beachdb_proto::{Command, Notice, Pulse, Refusal, Survey, SurveyReply};
-use beachdb_raft::{Raft, Role};
-use beachdb_raft_log::RaftLog;
-use router::Router;
-use std::any::Any;
+use crate::requests::reads::disk;
+use crate::requests::tasks::{self, TaskJob};
+use crate::requests::{barrier, leadership};
+use crate::types::{Event, FatalError};
+use crate::{CertificateExpiry, NodeConfig};
+use beachdb_base::{ClusterUid, Nanos};
+use beachdb_env::{Completion, Env, LockGuard};
+use beachdb_proto::Command;
+use beachdb_proto::{AdminRequest, Effect, ErrorCode, Opcode, Response};
+use beachdb_proto::{Operation, Refusal, Reply};
+use beachdb_raft as raft;
+use beachdb_raft::Entry;
+use beachdb_raft::LogView;
+use beachdb_raft::Message;
+use beachdb_raft::message::Body;
 
-mod commands;
 mod describe;
+mod driver;
 mod lost_directory;
 mod report;
-pub(crate) mod router;
-
-/// How long the claim of a refused peer counts. Such a peer calls about once a second.
-const OLD_CLAIM_NS: u64 = 5_000_000_000;
 
 /// A replica, and the features that serve its clients and operators.
 pub struct Node {
-    pub(crate) router: Router,
+    pub(crate) cx: Context,
+    pub(crate) requests: Requests,
+    pub(crate) cluster: Cluster,
+    /// Unlike the features, it also runs while the data directory is in doubt.
+    pub(crate) health: Health,
+    opened_at: Option<Nanos>,
+    /// What recovery found, for STATUS.
+    recovery: Vec<String>,
+    /// The wall clock of the machine, as the driver last reported it. Only for STATUS, like the
+    /// settings.
+    wall_ms: Option<u64>,
+    settings: serde_json::Value,
+    certificates: CertificateExpiry,
+    /// This is the last field, so that it is dropped after every handle on the jobs. The last
+    /// handle waits for the helper threads. No other process may open the directory while they may
+    /// change files.
+    _lock: Option<Box<dyn LockGuard>>,
 }
 
-/// Events.
 impl Node {
     /// A follower, which campaigns at its first step if it is the only voter. It replays its log as
     /// far as it knows what is committed.
-    pub(crate) fn from_parts(config: NodeConfig, env: Env, parts: Parts) -> Self {
-        Self { router: Router::new(config, env, parts) }
-    }
-
-    /// Reports that the process of `peer` has died: its connections have ended, and a new one was
-    /// refused. If it is the leader, an [`Event::Tick`] is due at once, and begins an election. A
-    /// wrong report is safe.
-    pub fn peer_died(&mut self, now: Nanos, peer: ReplicaId) {
-        self.router.cx.replica.peer_died(now, peer);
-    }
-
-    /// Whether a call to `node` at `address` is a claim: this cluster has that member there. The
-    /// driver passes a claim to the [called node](Node::claimed).
-    #[must_use]
-    pub fn claims(&self, node: NodeId, address: &str) -> bool {
-        claims::is_claim(&self.router.cx.replica, node, address)
-    }
-
-    /// Reports that the cluster `by`, which has this cluster's name, has called this node as its
-    /// `member`. A claim counts even if the driver refuses the connection.
-    ///
-    /// The caller has this peer `address`. The claim `is_named` if it has this node's name.
-    pub fn claimed(
-        &mut self,
-        now: Nanos,
-        address: &str,
-        by: ClusterUid,
-        member: NodeId,
-        is_named: bool,
-    ) {
-        self.router.cx.now = now;
-        let Cluster { claims, rivals, .. } = &mut self.router.cluster;
-        claims.claimed(&mut self.router.cx, rivals, Claim { member, by }, is_named, address);
-    }
-
-    /// Reports the claim of a peer that is refused for its old version. A blank node forms no
-    /// cluster while such a peer keeps calling.
-    pub fn claimed_by_older(&mut self, now: Nanos, address: &str, by: ClusterUid, member: NodeId) {
-        self.claimed(now, address, by, member, false);
-        if self.is_blank() {
-            self.router.cluster.formation.listen_for(OLD_CLAIM_NS);
+    pub(crate) fn from_parts(config: NodeConfig, env: Env, mut parts: Parts) -> Self {
+        let lock = parts.lock.take();
+        let recovery = std::mem::take(&mut parts.recovery);
+        if config.compresses_dense_tables {
+            parts.machine.compress_dense_tables();
         }
-    }
-
-    /// Reports that the node has accepted a peer, and whether its token differs.
-    pub fn compared_tokens(&mut self, node: NodeId, differs: bool) {
-        self.router.cluster.mixed_tokens.compared(&mut self.router.cx.replica, node, differs);
-    }
-
-    /// What this node adds to its HELLO for the member `to`.
-    #[must_use]
-    pub fn remarks(&self, to: NodeId) -> Remarks {
-        let replica = &self.router.cx.replica;
-        let member = replica.raft().membership().member(to);
-        let entry = member.and_then(|member| replica.rows().roster().get(member.replica));
-        let name = entry.filter(|it| !it.name.is_empty()).map(|it| handshake::hash_of(&it.name));
-        let (alone_since, voters_since) = (replica.alone_since(), replica.voters_since());
-        let is_mixed = self.router.cluster.mixed_tokens.contains(to);
-        Remarks { name, alone_since, voters_since, is_mixed, ..Remarks::default() }
-    }
-
-    /// Reports that a member has refused a HELLO as [outdated](handshake::OUTDATED). `alone_since`
-    /// is the remark in that HELLO.
-    pub fn refused_as_outdated(&mut self, now: Nanos, alone_since: LogIndex) {
-        self.router.cx.now = now;
-        claims::outdated(&mut self.router.cx, alone_since);
-    }
-
-    /// Why the node has asked for this [`Action::Introduce`](crate::Action::Introduce).
-    #[must_use]
-    pub fn probe_kind(&self, token: u64, address: &str) -> ProbeKind {
-        let mut awaited = self.router.cx.replica.rows().roster().awaited();
-        if token == inquiry::TOKEN {
-            ProbeKind::Survey(self.router.cluster.inquiry.question(&self.router.cx.replica))
-        } else if token == listed::TOKEN {
-            ProbeKind::Survey(Survey::default())
-        } else if awaited.any(|(_, entry)| entry.address == address) {
-            ProbeKind::Invitation(Call::InvitationWithClaim)
-        } else {
-            ProbeKind::Invitation(Call::Invitation)
+        let mut health = Health::default();
+        if config.watches_health {
+            health.turn_on(config.moves_leader);
         }
-    }
-
-    /// Whether this newly restored node still looks for a rival.
-    #[must_use]
-    pub const fn is_inquiring(&self) -> bool {
-        self.router.cx.replica.lifecycle().is_inquiring()
-    }
-
-    /// The same, or it has found none, and is about to serve.
-    #[must_use]
-    pub const fn awaits_inquiry(&self) -> bool {
-        self.router.cx.replica.lifecycle().awaits_inquiry()
-    }
-
-    /// The state on which the reply to HELLO depends.
-    #[must_use]
-    pub fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver {
-        let replica = &self.router.cx.replica;
-        let mut listed: Vec<NodeId> = self.wants_links().map(|(node, _)| node).collect();
-        listed.push(replica.id().node);
-        listed.sort_unstable();
-
-        // A crash may lower the commit index. However, a leader appends a membership only after
-        // the previous one is committed.
-        let raft = replica.raft();
-        let before_newest = LogIndex(raft.membership_index().0.saturating_sub(1));
-        let committed = match raft.membership_at(raft.commit().max(before_newest)) {
-            Some((set_at, members)) => (*set_at, members.voters().map(|it| it.node).collect()),
-            None => Default::default(),
-        };
-        Receiver {
-            state: replica.state(),
-            is_blank: replica.is_blank(),
-            list: self.list_check(),
-            listed,
-            listed_clusters: self.router.cluster.listed.clusters(),
-            seed: replica.lifecycle().seed_cluster(),
-            members: raft.membership().members().map(|member| member.replica).collect(),
-            committed,
-            removed: self.router.cluster.removals.former(),
-            voters_since: replica.voters_since(),
-            is_new: replica.lifecycle().has_founded_recently(now),
-            has_serving_cluster: survey::has_running_cluster(replica)
-                && replica.state() != NodeState::Restored,
-            has_derived_number,
+        let mut cluster = Cluster::default();
+        cluster.listed = listed::Listed::new(&config.listed);
+        if let Some(ns) = config.listen_ns {
+            cluster.formation.listen_for(ns);
         }
-    }
-
-    /// Reports that a rival has refused an invitation. Call it before the end of that probe.
-    pub fn found_listed_rival(&mut self, now: Nanos, address: String) {
-        self.router.cx.replica.lifecycle_mut().found_listed_rival(now, address);
-    }
-
-    /// Takes the reply to a [survey](ProbeKind::Survey) of the node `asked` at an address. Call it
-    /// before the end of the probe with this `token`.
-    pub fn surveyed(&mut self, now: Nanos, token: u64, asked: (NodeId, &str), reply: &SurveyReply) {
-        self.router.cx.now = now;
-        let Cluster { inquiry, listed, rivals, .. } = &mut self.router.cluster;
-        if token == inquiry::TOKEN {
-            inquiry.take_reply(&mut self.router.cx, rivals, asked, reply);
-        } else {
-            listed.take_reply(asked.1, reply);
+        Self {
+            cx: Context::new(Replica::new(config, env, lock.is_some(), parts)),
+            requests: Requests::default(),
+            cluster,
+            health,
+            opened_at: None,
+            recovery,
+            wall_ms: None,
+            settings: serde_json::Value::Null,
+            certificates: CertificateExpiry::new(),
+            _lock: lock,
         }
-    }
-
-    /// The number of nodes of other clusters that clients may take for this one.
-    #[must_use]
-    pub fn rival_count(&self, now: Nanos) -> usize {
-        self.router.cluster.rivals.status(now).len()
-    }
-
-    /// The members whose replica differs from that of a majority. If no majority is known, these
-    /// are the members that differ from this node.
-    #[must_use]
-    pub fn differing_members(&self) -> Vec<u64> {
-        let status = self.router.cluster.comparison.status(&self.router.cx.replica);
-        if status.outliers.is_empty() { status.differs_from } else { status.outliers }
-    }
-
-    /// Whether the driver must now choose that seed.
-    #[must_use]
-    pub fn is_seed_due(&self) -> bool {
-        self.router.cluster.formation.is_seed_due(&self.router.cx)
-    }
-
-    /// The reply to SURVEY, without the driver's settings. The asker `has_other_token` if both
-    /// nodes have one, and these differ.
-    pub fn survey(&mut self, now: Nanos, question: &Survey, has_other_token: bool) -> SurveyReply {
-        self.router.cx.now = now;
-        survey::answer(&mut self.router.cx, &mut self.router.cluster, question, has_other_token)
-    }
-
-    /// The advice for a node that requires logins, although no admin can log in.
-    #[must_use]
-    pub fn lockout_advice(&self, accepts_certificates: bool) -> Option<&'static str> {
-        access::lockout_advice(&self.router.cx.replica, accepts_certificates)
-    }
-
-    /// Gives the data directory of a blank node another number, and stops the node. The driver then
-    /// opens the directory again. Blocks.
-    ///
-    /// # Panics
-    /// If the node is not blank.
-    pub fn renumber(&mut self, node_id: NodeId) -> Result<(), IdentityError> {
-        assert!(self.is_blank(), "other nodes rely on the number of a member");
-        self.router.cx.replica.set_phase(Phase::Stopped);
-        let identity = Identity { node_id, joining: true, ..self.identity().clone() };
-        IdentityFile::settled(identity)
-            .write(&*self.router.cx.replica.env().disk, &self.config().dir)
     }
 
     /// Handles a command of the connection `conn`, and appends what follows to `out`.
     pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Action>) {
-        self.router.submit(now, conn, command, out);
+        self.step(now, out, |node| {
+            let arrival = Arrival::new(conn, node.cx.identify(conn, command.user), &command);
+            let Err(refusal) = node.answer_or_admit(&arrival, command) else { return Ok(()) };
+
+            // An operator's command waits for other commands, which is no sign of overload.
+            let cx = &mut node.cx;
+            if refusal.error.code == ErrorCode::Busy && arrival.opcode != Opcode::Admin {
+                let queued = cx.admission.queue().requests;
+                cx.admission.overload.refused(cx.now, queued, cx.replica.trace_mut());
+            }
+            cx.reply_unadmitted(&arrival, refusal);
+            Ok(())
+        });
+    }
+
+    /// Authorizes a command, and then answers it or passes it to its owner.
+    #[inline]
+    fn answer_or_admit(&mut self, arrival: &Arrival, command: Command<'_>) -> Result<(), Refusal> {
+        let Self { cx, requests, cluster, .. } = self;
+        if cx.replica.space.data_dir.is_in_doubt()
+            && lost_directory::needs_directory(&command, cx.replica.confirms_reads_alone())
+        {
+            return Err(cx.refuse_in_doubt(arrival.opcode));
+        }
+        access::check(cx, arrival, &command)?;
+
+        let conn = arrival.origin.conn;
+        let reply: Reply = match command.operation {
+            // 1. The node answers these in every state.
+            Operation::Ping => Response::Pong.into(),
+            Operation::Auth(auth) => access::log_in(cx, conn, &auth)?.into(),
+            Operation::Hello(hello) => {
+                requests.writes_mut().forwarding_mut().redirect(conn, hello.redirect);
+                hello::reply(&cx.replica, cx.now, &hello)?.into()
+            }
+            Operation::Regions => regions::reply(cx, conn).into(),
+            Operation::Describe(subject) => {
+                Reply::Described(describe::of(&cx.replica, subject).into())
+            }
+            Operation::Document(subject) => report::document(self, subject).into(),
+
+            // 2. The driver knows the connections, and answers these before they reach the node.
+            Operation::Trace(_)
+            | Operation::Monitor(_)
+            | Operation::Admin(AdminRequest::Disconnect(_)) => {
+                let message = "this server keeps no record of requests";
+                return Err(Refusal::new(ErrorCode::BadRequest, Effect::None, message));
+            }
+
+            // 3. The others need a node that serves.
+            _ if barrier::refuses(&cx.replica, &command) => {
+                return Err(barrier::refusal(cx, Effect::refused(arrival.opcode)));
+            }
+            _ if cx.replica.phase() != Phase::Running
+                && !leadership::waits_for_leader(cx, arrival.opcode) =>
+            {
+                return Err(cx.refuse_stopping(arrival.opcode));
+            }
+            Operation::Backup(read) => return cluster.backups.admit(cx, arrival, read),
+            Operation::Query(query) => return cluster.query(cx, requests, arrival, *query),
+            Operation::Change(change) => {
+                return crate::cluster::admit_change(cx, requests, arrival, *change);
+            }
+            Operation::Admin(admin) => return cluster.admin_request(cx, requests, arrival, admin),
+            _ => return requests.admit(cx, arrival, command),
+        };
+        self.cx.reply_unadmitted(arrival, reply);
+        Ok(())
     }
 
     /// Handles any other event, and appends what follows to `out`.
     pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
-        self.router.handle(now, event, out);
+        self.step(now, out, |node| {
+            if matches!(event, Event::EndOfTurn) {
+                let Self { cx, requests, cluster, health, .. } = node;
+                health.end_turn(cx, requests, cluster.transfers.chosen_term());
+            }
+            if !node.cx.replica.space.data_dir.is_in_doubt() {
+                return node.route(event);
+            }
+            lost_directory::route(node, event);
+            Ok(())
+        });
+    }
+
+    fn step(
+        &mut self,
+        now: Nanos,
+        out: &mut Vec<Action>,
+        work: impl FnOnce(&mut Self) -> Result<(), FatalError>,
+    ) {
+        if self.cx.replica.phase() == Phase::Stopped {
+            return;
+        }
+        debug_assert!(self.cx.out.is_empty());
+        let first = out.len();
+        self.cx.now = now;
+        std::mem::swap(&mut self.cx.out, out);
+
+        let is_in_doubt = self.cx.replica.space.data_dir.is_in_doubt();
+        if !is_in_doubt {
+            self.opened_at.get_or_insert(now);
+            self.cx.replica.apply.end_measuring(now, &mut self.cx.admission.stages);
+        }
+        let result = work(self);
+        if is_in_doubt {
+            lost_directory::end_event(self, first);
+        } else {
+            self.end_event(result, first);
+        }
+        std::mem::swap(&mut self.cx.out, out);
+    }
+
+    fn route(&mut self, event: Event) -> Result<(), FatalError> {
+        let Self { cx, requests, cluster, .. } = self;
+        match event {
+            Event::Certificate { conn, names } => cx.access.certificate(conn, names),
+            Event::ConnectionClosed { conn } => self.connection_closed(conn),
+            Event::EndWait(origin) => {
+                if !requests.watches.end_wait(cx.now, origin) {
+                    requests.reads.end_wait(origin);
+                }
+            }
+            Event::JobDone(done) => return self.job_done(done),
+            Event::Peer { message, cluster, after } => self.peer(message, cluster, after),
+            Event::PeerUp(facts) => cluster.peer_up(cx, requests, facts),
+            Event::Begin { from, cluster: uid, members } => {
+                cluster.formation.asked_to_begin(cx, requests, from, uid, members)
+            }
+            Event::PeerUnreachable(peer) => {
+                cx.replica.peer_down(cx.now, peer);
+                requests.tell_raft(cx, raft::Event::PeerUnreachable(peer));
+                cluster.formation.try_to_form(cx, requests);
+            }
+            Event::PartArrived(peer) => {
+                self.health.part_arrived(peer);
+                requests.tell_raft(cx, raft::Event::PartArrived(peer));
+            }
+            Event::BulkLinkLost(peer) => {
+                let consequences = cx.replica.bulk_link_lost(cx.now, peer, &mut cx.out);
+                requests.follow(cx, consequences);
+            }
+            Event::Admin { origin, command, deadline } => {
+                let arrival = Arrival::of_command(cx.now, origin, deadline);
+                if let Err(refused) = cluster.command(cx, requests, &arrival, command) {
+                    cx.reply_unadmitted(&arrival, refused);
+                }
+            }
+            Event::Introduced { token: inquiry::TOKEN, .. } => cluster.inquiry.answered(),
+            Event::Introduced { token: listed::TOKEN, .. } => {}
+            Event::Introduced { token, result } => {
+                cluster.members.introduced(cx, requests, token, result)
+            }
+            Event::Tick => return self.run_timers(),
+            Event::EndOfTurn => return self.end_of_turn(),
+            Event::Drain => self.begin_drain(),
+        }
+        Ok(())
+    }
+
+    /// Any event may change the leader, answer the last request of a drain, or be fatal. `first` is
+    /// the position of the event's first action.
+    fn end_event(&mut self, result: Result<(), FatalError>, first: usize) {
+        let Self { cx, requests, cluster, .. } = self;
+        cx.replica.follow_log();
+        cluster.transfers.check_handover(cx, requests);
+        if cx.replica.lifecycle().barrier().is_some() {
+            requests.refuse_waiting(cx);
+        }
+        match cx.take_fatal().map_or(result, Err) {
+            Ok(()) => requests.drain(cx),
+            Err(fatal) => cx.replica.fail(cx.now, fatal, &mut cx.out),
+        }
+        if !cx.replica.rows().regions().range().is_whole() {
+            regions::complete_moved(cx, first);
+        }
     }
 
     /// The latest time at which the node needs [`Event::Tick`]. A time in the past means now.
     /// `None`: the node only waits for events.
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Nanos> {
-        self.router.next_wakeup()
-    }
-}
-
-/// Notices of removal, which the driver must carry.
-impl Node {
-    /// The notices to send after this turn, each on the link to its receiver.
-    pub fn take_notices(&mut self) -> Vec<(ReplicaId, Notice)> {
-        self.router.cluster.removals.take_outgoing()
-    }
-
-    /// The notice for a replica that has dialed this node, if another one has replaced it.
-    #[must_use]
-    pub fn notice_of_replacement(&self, to: ReplicaId) -> Option<Notice> {
-        self.router.cluster.removals.notice_of_replacement(&self.router.cx.replica, to)
-    }
-
-    /// Takes the notice of a node that belongs to `cluster`.
-    pub fn receive_notice(
-        &mut self,
-        now: Nanos,
-        from: ReplicaId,
-        cluster: ClusterUid,
-        notice: Notice,
-    ) {
-        if cluster == self.cluster() && !self.is_blank() {
-            self.router.cx.now = now;
-            self.router.cluster.removals.take_notice(&mut self.router.cx, from, notice);
-        }
-    }
-}
-
-/// Health.
-impl Node {
-    /// The pulses to send after this turn.
-    pub fn take_pulses(&mut self) -> Vec<OutgoingPulse> {
-        self.router.health.take_pulses()
-    }
-
-    /// Takes a member's pulse. `is_returned` means that it arrived on a link that this node dialed.
-    pub fn receive_pulse(&mut self, now: Nanos, from: ReplicaId, pulse: Pulse, is_returned: bool) {
-        self.router.health.receive(now, from, pulse, is_returned);
-        self.router.cx.rooms.receive(now, &self.router.cx.replica, from, &pulse);
-        if self.router.cx.replica.raft().leader() == Some(from) {
-            let wanted_bytes = pulse.room.map_or(0, |room| room.wanted_bytes);
-            self.router.cx.replica.space.make_room_for(from, wanted_bytes);
-        }
-        self.router.cx.replica.set_timeout_of(from, pulse.election_timeout_ns);
-        self.router.cx.replica.set_idle(from, pulse.is_idle);
-        if let Some(digest) = pulse.digest {
-            self.router.cluster.comparison.receive(&mut self.router.cx.replica, from, digest);
-        }
-    }
-
-    /// Reports what the kernel has measured on the link to a member.
-    pub fn set_tcp_quality(&mut self, to: ReplicaId, quality: TcpQuality) {
-        self.router.health.set_tcp_quality(to, quality);
-    }
-
-    /// Whether clients should leave: the node is out of service, or only other members serve.
-    #[must_use]
-    pub fn sends_clients_away(&self) -> bool {
-        let lifecycle = self.router.cx.replica.lifecycle();
-        lifecycle.sends_clients_away()
-            || lifecycle.barrier().is_some_and(NodeState::is_out_of_service)
-    }
-
-    /// Whether the node hears no majority, so other members may serve without its knowledge.
-    #[must_use]
-    pub fn is_cut_off(&self) -> bool {
-        self.router.cx.replica.lifecycle().unhealthy().is_some_and(|it| it.cause == Cause::CutOff)
-    }
-
-    /// Whether the node hears a member with a lower number.
-    #[must_use]
-    pub fn hears_lower_member(&self) -> bool {
-        self.router.health.hears_lower_member(&self.router.cx)
-    }
-}
-
-/// What the driver asks and reports between events.
-impl Node {
-    /// Whether the node serves reads, and serves or forwards writes. It has then applied everything
-    /// that was committed when it started, and no snapshot is about to replace its state.
-    #[must_use]
-    pub fn is_ready(&self) -> bool {
-        self.router.cx.replica.is_ready()
-    }
-
-    /// The node's relation to its cluster.
-    #[must_use]
-    pub fn state(&self) -> NodeState {
-        self.router.cx.replica.state()
-    }
-
-    /// Whether the node has not caught up with a leader since it started. If its own state serves
-    /// stale reads, this ends after three election timeouts.
-    #[must_use]
-    pub fn is_starting(&self) -> bool {
-        let Context { replica, now, .. } = &self.router.cx;
-        let patience_ns = leadership::patience_ns(replica.config());
-        let is_new = || self.router.opened_at.is_none_or(|at| now.since(at) < patience_ns);
-        !replica.has_caught_up()
-            && !replica.state().is_out_of_service()
-            && (is_new() || replica.lacks_replay().is_some())
-    }
-
-    /// Whether the node refuses all writes that need space. Reads and deletes still work.
-    #[must_use]
-    pub fn is_read_only(&self) -> bool {
-        self.router.cx.replica.is_read_only()
-    }
-
-    /// The node's number and incarnation.
-    #[must_use]
-    pub const fn replica(&self) -> ReplicaId {
-        self.router.cx.replica.id()
-    }
-
-    /// Whether this node has promised nothing yet: an empty log, term 0, and no members known.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        self.router.cx.replica.is_blank()
-    }
-
-    /// The nodes to connect to, with their addresses: the other members, or those of
-    /// `--initial-cluster` while no members are known.
-    pub fn wants_links(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        formation::wants_links(&self.router.cx.replica)
-    }
-
-    /// Whether its state is too old even for a stale read.
-    #[must_use]
-    pub fn lacks_replay(&self) -> bool {
-        self.router.cx.replica.lacks_replay().is_some()
-    }
-
-    /// The peer addresses of the members that an operator has planned.
-    pub fn planned_addresses(&self) -> impl Iterator<Item = &str> {
-        let entries = self.router.cx.replica.rows().roster().entries();
-        entries.filter(|(_, entry)| entry.is_planned()).map(|(_, entry)| &*entry.address)
-    }
-
-    /// Changes whenever [`Node::wants_links`] or [`Node::claims`] may have changed. It is `None`
-    /// while the node catches up.
-    #[must_use]
-    pub fn members_stamp(&self) -> Option<MembersStamp> {
-        self.router.cx.replica.members_stamp()
-    }
-
-    /// A checksum of the node numbers in `--initial-cluster`, while this node is blank and may form
-    /// the cluster from that list. Otherwise it is 0.
-    #[must_use]
-    pub fn list_check(&self) -> u32 {
-        formation::list_check(&self.router.cx.replica)
-    }
-
-    /// Where clients reach a node, if its address is known.
-    #[must_use]
-    pub fn client_address(&self, node: NodeId) -> Option<&str> {
-        self.router.cx.replica.client_address(node)
-    }
-
-    /// The members of the cluster.
-    #[must_use]
-    pub fn members(&self) -> MembersStatus {
-        report::members(&self.router.cx.replica)
-    }
-
-    /// Checks the rights for a command that the driver answers without the node.
-    pub fn authorize(&mut self, conn: u64, command: &Command<'_>) -> Result<(), Refusal> {
-        let arrival = Arrival::new(conn, self.router.cx.identify(conn, command.user), command);
-        access::check(&mut self.router.cx, &arrival, command)
-    }
-
-    /// Reports that this connection has a call of the user with this [id](Account::id). This ends
-    /// the limits for clients without a login. Its commands must then name their users.
-    pub fn note_user(&mut self, conn: u64, user: u64) {
-        self.router.cx.access.note_user(conn, UserId(user));
-    }
-
-    /// Looks up a user for a call of etcd's API on this connection.
-    #[must_use]
-    pub fn account(&self, conn: u64, key: AccountKey<'_>) -> Option<Account> {
-        let users = self.router.cx.replica.rows().users();
-        let (known, used_s) = match key {
-            AccountKey::Certificate => (self.router.cx.access.certified(conn, users)?, None),
-            AccountKey::Name(name) => (users.get(name)?, None),
-            AccountKey::Token(hash) => {
-                let (known, used_s) =
-                    users.of_token(hash, self.router.cx.replica.rows().token_limit())?;
-                (known, Some(used_s))
-            }
+        let Self { cx, requests, cluster, .. } = self;
+        let times = match cx.replica.phase() {
+            Phase::Stopped => return None,
+            _ if cx.replica.space.data_dir.is_in_doubt() => lost_directory::wakeups(self),
+            phase => [
+                cx.replica.next_wakeup(),
+                requests.next_wakeup(cx),
+                cluster.next_wakeup(cx).into_iter().chain(cx.tasks.due_at()).min(),
+                cx.leadership.until().filter(|_| phase != Phase::Closing),
+            ],
         };
-        Some(Account {
-            id: known.since.0,
-            name: known.user.name.clone(),
-            is_admin: known.user.admin,
-            verifier: known.user.token.unwrap_or(Verifier::NOBODY),
-            used_s,
-        })
+        let times = times.into_iter().flatten().chain(self.health.next_wakeup(cx));
+        let earliest = times.fold(cx.table.next_expiry(), Nanos::min);
+        Some(earliest).filter(|at| *at != Nanos::MAX)
     }
 
-    /// The name of the last user of a connection, if it has a login.
-    #[must_use]
-    pub fn user_of(&self, conn: u64) -> Option<&str> {
-        self.router.cx.user_of(self.router.cx.access.last_caller(conn)).map(|user| &user.name[..])
+    /// [`Event::Tick`].
+    fn run_timers(&mut self) -> Result<(), FatalError> {
+        let Self { cx, requests, cluster, .. } = self;
+
+        // 1. Raft comes first, because all later steps depend on the role.
+        let consequences = cx.replica.tick_raft(cx.now, &mut cx.out);
+        requests.follow(cx, consequences);
+
+        // 2. A leader that serves badly offers leadership before it proposes anything more. Raft
+        //    refuses the replica's own entries during a transfer, and they are due again later.
+        cluster.offers.offer_lead(cx, requests);
+        let consequences = cx.replica.tick_parts(cx.now, &mut cx.out);
+        requests.follow(cx, consequences);
+
+        // 3. Late requests are answered before any work is spent on them.
+        self.expire();
+        self.cx.freshness.update(&self.cx.replica, self.cx.now);
+
+        // 4. Apply repeats a failed read, so that the features see the newest state.
+        if self.cx.replica.phase() != Phase::Closing
+            && let Some(entries) = self.cx.replica.apply.retry(self.cx.now)
+        {
+            self.apply(&entries)?;
+        }
+        self.cluster.tick(&mut self.cx);
+        self.requests.tick(&mut self.cx);
+
+        // 5. The state machine's own work comes last, because the features may have released
+        //    pinned states that held back a compaction.
+        self.apply_committed()
     }
 
-    /// Whether the client of this connection must log in before it may ask for anything.
-    #[must_use]
-    pub fn is_stranger(&self, conn: u64) -> bool {
-        access::is_unauthenticated(&self.router.cx, conn)
+    /// [`Event::EndOfTurn`]: the driver has passed on all events that were ready.
+    fn end_of_turn(&mut self) -> Result<(), FatalError> {
+        let Self { cx, requests, cluster, .. } = self;
+
+        // 1. All entries of the turn are proposed before the log's job starts, so that they share
+        //    one sync. A split follows the clients' writes, because it waits for them.
+        requests.propose_turn(cx);
+        cluster.end_turn(cx, requests);
+        requests.flush_turn(cx);
+        cx.admission.turn(cx.now);
+        cx.admission.overload.record(cx.now, cx.replica.trace_mut());
+
+        // 2. While the disk syncs, the committed entries are applied. Reads wait for them.
+        self.apply_committed()?;
+
+        // 3. The reads of the turn share one read index. Those that need the disk are submitted
+        //    last, in the order of their fair queue.
+        self.requests.serve(&mut self.cx);
+        disk::submit_queued(&mut self.cx);
+        tasks::wake_sleeping(&mut self.cx);
+        Ok(())
     }
 
-    /// Whether the client of this connection has the rights of an admin.
-    #[must_use]
-    pub fn is_admin(&self, conn: u64) -> bool {
-        self.router.cx.lease_user(self.router.cx.access.last_caller(conn)).is_none()
+    /// Answers the requests whose deadline has passed.
+    fn expire(&mut self) {
+        let Self { cx, requests, cluster, .. } = self;
+        if cx.table.next_expiry() <= cx.now && requests.expire(cx) {
+            cluster.drop_cancelled(cx);
+        }
     }
 
-    /// Whether this node is about to stop and has not transferred its leadership yet. The driver
-    /// accepts clients until then, because other nodes still redirect them here.
-    #[must_use]
-    pub fn is_handing_over(&self) -> bool {
-        self.router.cx.replica.phase() == Phase::Draining && self.router.cx.leadership.is_moving()
+    /// Applies a slice of the committed entries.
+    fn apply_committed(&mut self) -> Result<(), FatalError> {
+        let entries = self.cx.replica.next_slice(self.cx.now, &mut self.cx.out);
+        entries.map_or(Ok(()), |entries| self.apply(&entries))
     }
 
-    /// Stage times of requests. The server adds
-    /// [`Stage::Respond`](beachdb_base::trace::Stage::Respond).
-    #[must_use]
-    pub const fn stages_mut(&mut self) -> &mut StageStats {
-        &mut self.router.cx.admission.stages
+    fn apply(&mut self, entries: &[Entry]) -> Result<(), FatalError> {
+        self.requests.apply(&mut self.cx, entries, |cx, entry| self.cluster.applied(cx, entry))?;
+        self.cx.replica.follow_log();
+        Ok(())
     }
 
-    /// Reports the memory of the unsent replies, in total and for each connection. A driver that
-    /// calls this must do so at the end of every turn, because large reads wait for this memory.
-    pub fn report_unsent(&mut self, total: usize, of_connection: &dyn Fn(u64) -> usize) {
-        self.router.cx.admission.reply_memory.report(total, of_connection);
+    /// Passes the completion of a job to its owner.
+    fn job_done(&mut self, mut done: Completion) -> Result<(), FatalError> {
+        let Self { cx, requests, .. } = self;
+        done.output = match done.output.downcast::<TaskJob>() {
+            Ok(job) => {
+                tasks::deliver(cx, done.lane, done.finished_at, *job);
+                return Ok(());
+            }
+            Err(other) => other,
+        };
+
+        match done.output.downcast::<Done>() {
+            Ok(result) => {
+                let is_for_apply = matches!(*result, Done::Apply(_));
+                let (consequences, entries) =
+                    cx.replica.job_done(cx.now, done.id, *result, &mut cx.out)?;
+                requests.follow(cx, consequences);
+                if !is_for_apply || cx.replica.space.data_dir.is_in_doubt() {
+                    return Ok(());
+                }
+                entries.map_or(Ok(()), |entries| self.apply(&entries))?;
+            }
+            // The log and the engine rely on the directory.
+            Err(_) if cx.replica.space.data_dir.is_in_doubt() => return Ok(()),
+            Err(output) => {
+                let (done, stages) = (Completion { output, ..done }, &mut cx.admission.stages);
+                match cx.replica.storage_job_done(cx.now, done, stages, &mut cx.out)? {
+                    Stored::Installed { at, membership } => requests.installed(cx, at, membership),
+                    Stored::Other(consequences) => requests.follow(cx, consequences),
+                }
+            }
+        }
+        self.apply_committed()
     }
 
-    /// Whether all large reads of some user have to wait for that memory.
-    #[must_use]
-    pub fn lacks_reply_memory(&self) -> bool {
-        let cx = &self.router.cx;
-        cx.admission.reply_memory.is_full(&cx.replica.config().request_memory)
+    /// Handles a message from another node. It has arrived no earlier than `after`.
+    fn peer(&mut self, message: Message, cluster: ClusterUid, after: Nanos) {
+        let Self { cx, requests, .. } = self;
+        if !cx.replica.accepts(cluster, &message, &mut cx.out) {
+            return;
+        }
+        let Message { from, term, .. } = message;
+
+        // No other node can be elected without the only voter, so one of the two has old data.
+        // Raft would follow the sender, or end the process. The handshake decides which one stops.
+        // A leader that has just removed itself is the exception.
+        let raft = cx.replica.raft();
+        if message.body.is_from_leader()
+            && term >= raft.term()
+            && raft.leader() != Some(from)
+            && cx.replica.alone_since().is_some()
+        {
+            return claims::second_leader(cx, &mut self.cluster.rivals, from);
+        }
+
+        let mut leaders_commit = None;
+        match &message.body {
+            Body::Propose(proposal) if proposal.number == 0 && message.check().is_ok() => {
+                self.cluster.members.take_announcement(cx, from, proposal);
+                return requests.forwarded_message(cx, message);
+            }
+            Body::Propose(_) | Body::ProposeReply(_) => {
+                return requests.forwarded_message(cx, message);
+            }
+            Body::Append(append) => {
+                // A heartbeat for another place in this log does not show where the replay ends.
+                let shows_end =
+                    !append.entries.is_empty() || append.prev.0 == cx.replica.log().last().0;
+                leaders_commit = Some((append.commit, shows_end));
+            }
+            Body::AppendReply(reply) => {
+                requests.writes_mut().throttle_mut().follower_reported(
+                    cx,
+                    from,
+                    term,
+                    reply.pressure,
+                );
+            }
+            _ => {}
+        }
+        requests.tell_raft(cx, raft::Event::Message(message));
+        // Only now is it known whether the sender is the leader of the present term.
+        if let Some((commit, shows_end)) = leaders_commit
+            && term == cx.replica.raft().term()
+        {
+            cx.freshness.leader_committed(&cx.replica, cx.now, after.min(cx.now), term, commit);
+            if shows_end {
+                cx.replica.find_replay_target(commit);
+            }
+        }
     }
 
-    /// The result of a read is not sent, because the driver has no room for it: its client receives
-    /// `BUSY`.
-    pub fn read_refused(&mut self, opcode: proto::Opcode) {
-        self.router.cx.admission.read_refused(opcode);
+    fn connection_closed(&mut self, conn: u64) {
+        let Self { cx, requests, cluster, .. } = self;
+        cx.access.closed(conn);
+        cx.routers.remove(&conn);
+        cx.admission.counters.abandoned += cx.table.abandon(conn) as u64;
+        requests.connection_closed(cx, conn);
+        cluster.connection_closed(cx, conn);
     }
 
-    /// Reports that the driver ran so late that the process or the machine must have paused.
-    pub fn note_stand_still(&mut self, now: Nanos) {
-        self.router.cx.replica.tally_mut().note_stand_still(now);
-    }
-
-    /// Changes the settings that may change while the node runs.
-    pub fn tune(&mut self, now: Nanos, tuning: Tuning) {
-        self.router.cx.replica.tune(now, tuning);
-        self.router.cx.admission.set_memory(&tuning.request_memory);
-    }
-
-    /// Changes the number of sstables that may be open at the same time.
-    pub fn set_max_open_tables(&mut self, most: usize) {
-        self.router.cx.replica.machine_mut().set_max_open_tables(most);
-    }
-
-    /// This node's region with its addresses; `None` while the replica is too new to know it.
-    #[must_use]
-    pub fn region(&self) -> Option<Region> {
-        self.router.cx.replica.regions().own()
-    }
-
-    /// All regions that this node knows.
-    #[must_use]
-    pub fn region_map(&self) -> RegionMap {
-        self.router.cx.replica.regions().map()
-    }
-
-    /// Changes whenever [`Node::region`] has news for the other regions of the process; `None` if
-    /// it has nothing for them. It is cheap.
-    #[must_use]
-    pub fn region_version(&self) -> Option<RegionVersion> {
-        self.router.cx.replica.regions().version()
-    }
-
-    /// The number of the region whose state this node has.
-    #[must_use]
-    pub const fn region_id(&self) -> RegionId {
-        self.router.cx.replica.rows().regions().own().id
-    }
-
-    /// Whether part of the key space belongs to other regions.
-    #[must_use]
-    pub fn has_other_regions(&self) -> bool {
-        !self.router.cx.replica.rows().regions().range().is_whole()
-    }
-
-    /// Takes what the driver knows about the regions of its process.
-    pub fn set_neighbors(&mut self, neighbors: Neighbors) {
-        self.router.cx.replica.neighbors = neighbors;
-    }
-
-    /// The node's present numbers.
-    #[must_use]
-    pub fn figures(&self, now: Nanos) -> Figures<'_> {
-        report::figures(&self.router, now)
-    }
-
-    /// The estimated bytes of this node's data, by kind.
-    #[must_use]
-    pub fn used_space(&self) -> beachdb_base::usage::Space {
-        self.router.cx.replica.used_space()
-    }
-
-    /// The estimated keys of this node, and their changes since its start.
-    #[must_use]
-    pub fn key_counts(&self) -> beachdb_base::usage::KeyCounts {
-        self.router.cx.replica.key_counts()
-    }
-
-    /// The role.
-    #[must_use]
-    pub fn role(&self) -> Role {
-        self.router.cx.replica.raft().role()
-    }
-
-    /// The cluster that it belongs to; none while it waits to form one or to be added.
-    #[must_use]
-    pub const fn cluster(&self) -> ClusterUid {
-        self.router.cx.replica.cluster_uid()
-    }
-
-    /// The node's identity.
-    #[must_use]
-    pub const fn identity(&self) -> &Identity {
-        self.router.cx.replica.identity()
-    }
-
-    /// The last applied entry.
-    #[must_use]
-    pub fn applied(&self) -> LogIndex {
-        self.router.cx.replica.machine().applied().0
-    }
-
-    /// The last sequence number given out.
-    #[must_use]
-    pub fn last_seq(&self) -> SequenceNumber {
-        self.router.cx.replica.machine().last_seq()
-    }
-
-    /// Reads below this sequence number are refused.
-    #[must_use]
-    pub fn oldest_readable_seq(&self) -> SequenceNumber {
-        self.router.cx.replica.oldest_readable_seq()
-    }
-
-    /// Where the history begins; `None` before the first watch, transaction, or lease.
-    #[must_use]
-    pub const fn history_floor(&self) -> Option<SequenceNumber> {
-        self.router.cx.replica.rows().floor()
-    }
-
-    /// The sequence number to which a restore or a recovery has jumped, or zero.
-    #[must_use]
-    pub const fn history_from(&self) -> SequenceNumber {
-        self.router.cx.replica.rows().history_from()
-    }
-
-    /// Whether an sstable could not be read, and no check has found all files sound since.
-    #[must_use]
-    pub fn has_read_fault(&self) -> bool {
-        self.router.cx.replica.read_faults().last().is_some()
-    }
-
-    /// From this sequence number on, every key in a watch's delete is known to have existed.
-    #[must_use]
-    pub fn only_real_deletes_from(&self) -> SequenceNumber {
-        self.router.cx.replica.apply.recent_changes.only_real_deletes_from()
-    }
-
-    /// Whether only changes of keys take sequence numbers.
-    #[must_use]
-    pub const fn numbers_keys_only(&self) -> bool {
-        self.router.cx.replica.rows().numbers_keys_only()
-    }
-
-    /// Whether clients must log in.
-    #[must_use]
-    pub fn requires_login(&self) -> bool {
-        self.router.cx.replica.requires_login()
-    }
-
-    /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
-    #[must_use]
-    pub fn verifier(&self, user: &str) -> Verifier {
-        self.router.cx.replica.rows().users().verifier(user)
-    }
-
-    /// Counters of the batches with conditions.
-    #[must_use]
-    pub const fn condition_stats(&self) -> ConditionStats {
-        self.router.cx.replica.apply.conditions().stats()
-    }
-
-    /// The last trace events.
-    #[must_use]
-    pub const fn trace(&self) -> &TraceRing {
-        self.router.cx.replica.trace()
-    }
-
-    /// The same, for the driver's own events.
-    #[must_use]
-    pub const fn trace_mut(&mut self) -> &mut TraceRing {
-        self.router.cx.replica.trace_mut()
-    }
-
-    /// The log.
-    #[must_use]
-    pub const fn log(&self) -> &RaftLog {
-        self.router.cx.replica.log()
-    }
-
-    /// The state machine.
-    #[must_use]
-    pub const fn machine(&self) -> &dyn Machine {
-        self.router.cx.replica.machine()
-    }
-
-    #[cfg(test)]
-    pub(crate) const fn machine_mut(&mut self) -> &mut dyn Machine {
-        self.router.cx.replica.machine_mut()
-    }
-
-    /// Checks the invariants of the open requests. Returns the memory that requests have reserved,
-    /// which is 0 on an idle node.
-    pub fn check_requests(&self) -> Result<usize, String> {
-        self.router.cx.table.check()?;
-        Ok(self.router.cx.admission.reserved_bytes())
-    }
-
-    /// The engine, for checkers.
-    ///
-    /// # Panics
-    /// If a unit test has given the node another state machine.
-    #[must_use]
-    pub fn engine(&self) -> &Engine {
-        let machine: &dyn Any = self.machine();
-        machine.downcast_ref::<EngineMachine>().expect("an opened node has an engine").engine()
-    }
-
-    /// Raft's state, for checkers and STATUS.
-    #[must_use]
-    pub const fn raft(&self) -> &Raft {
-        self.router.cx.replica.raft()
-    }
-
-    /// The settings of the node.
-    #[must_use]
-    pub const fn config(&self) -> &NodeConfig {
-        self.router.cx.replica.config()
-    }
-
-    /// The node's state.
-    #[must_use]
-    pub fn status(&self, now: Nanos) -> Status {
-        report::status(&self.router, now)
-    }
-
-    /// Sets the links to other nodes and the wall clock that STATUS shows. Only the driver knows
-    /// them.
-    pub fn set_links(&mut self, links: Vec<LinkStatus>, wall_ms: u64) {
-        self.router.cx.links = links;
-        self.router.wall_ms = Some(wall_ms);
-    }
-
-    /// Sets the settings that STATUS shows. They must contain no secret, because every client may
-    /// ask.
-    pub fn set_settings(&mut self, settings: serde_json::Value) {
-        self.router.settings = settings;
-    }
-
-    /// Sets the expiry of the driver's certificates, for STATUS and [`Figures`].
-    pub fn set_certificates(&mut self, certificates: CertificateExpiry) {
-        self.router.certificates = certificates;
-    }
-
-    /// Figures of the engine and the node.
-    #[must_use]
-    pub fn stats(&self, now: Nanos) -> Stats {
-        report::stats(&self.router, now)
+    /// The server is to stop.
+    fn begin_drain(&mut self) {
+        let Self { cx, requests, cluster, .. } = self;
+        if cx.replica.phase() != Phase::Running {
+            return;
+        }
+        // The writes of this turn are already admitted. Raft replicates them before it transfers
+        // leadership, unless they are held.
+        requests.propose_last_turn(cx);
+        cx.replica.set_phase(Phase::Draining);
+        cluster.members.cancel_introduction(cx);
     }
 }

@@ -1,6 +1,6 @@
 //! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and its figures.
 
-use super::router::Router;
+use super::Node;
 use crate::cluster::readiness;
 use crate::replica::Replica;
 use crate::replica::rows::roster::Pending;
@@ -20,7 +20,7 @@ use beachdb_raft::LogStore;
 use beachdb_raft::RaftStatus;
 use std::collections::BTreeMap;
 
-pub(super) fn document(node: &Router, subject: Subject) -> Response {
+pub(super) fn document(node: &Node, subject: Subject) -> Response {
     let replica = &node.cx.replica;
     match subject {
         Subject::Status => Response::Status(json(&status(node, node.cx.now))),
@@ -33,7 +33,7 @@ pub(super) fn document(node: &Router, subject: Subject) -> Response {
     }
 }
 
-pub(super) fn status(node: &Router, now: Nanos) -> Status {
+pub(super) fn status(node: &Node, now: Nanos) -> Status {
     let (queue, log, raft) = (
         node.requests.writes().queue_status(&node.cx, now),
         node.cx.replica.log().stats(),
@@ -42,7 +42,7 @@ pub(super) fn status(node: &Router, now: Nanos) -> Status {
     let memory = MemoryStatus {
         queue_bytes: queue.bytes,
         log_bytes: log.memory_bytes + log.pending_bytes,
-        memtable_bytes: node.cx.replica.machine().memory_bytes(),
+        memtable_bytes: node.cx.replica.machine().memtable_bytes(),
     };
     Status {
         schema: 1,
@@ -66,7 +66,7 @@ pub(super) fn status(node: &Router, now: Nanos) -> Status {
         commit: node.cx.replica.raft().commit().0,
         applied: node.cx.replica.machine().applied().0.0,
         age_ms: node.cx.freshness.age_ms(now),
-        flushed: node.cx.replica.machine().durable_applied().0.0,
+        flushed: node.cx.replica.machine().flushed_applied().0.0,
         last_seq: node.cx.replica.machine().last_seq().0,
         oldest_readable_seq: node.cx.replica.oldest_readable_seq().0,
         history_floor: node.cx.replica.rows().floor().map(|floor| floor.0),
@@ -103,8 +103,8 @@ pub(super) fn status(node: &Router, now: Nanos) -> Status {
     }
 }
 
-pub(super) fn stats(node: &Router, now: Nanos) -> Stats {
-    let mut engine = node.cx.replica.machine().stats();
+pub(super) fn stats(node: &Node, now: Nanos) -> Stats {
+    let mut engine = serde_json::json!(node.cx.replica.machine().stats());
     // The pressure includes that of the followers, which the engine does not know.
     engine["write_pressure"] =
         node.requests.writes().throttle().pressure(&node.cx.replica).value().into();
@@ -134,9 +134,9 @@ pub(super) fn stats(node: &Router, now: Nanos) -> Stats {
     }
 }
 
-pub(super) fn figures(node: &Router, now: Nanos) -> Figures<'_> {
+pub(super) fn figures(node: &Node, now: Nanos) -> Figures<'_> {
     let write_pressure = node.requests.writes().throttle().pressure(&node.cx.replica).value();
-    let engine = node.cx.replica.machine().engine_stats();
+    let engine = node.cx.replica.machine().stats();
     Figures {
         ready: node.cx.replica.is_ready(),
         read_only: node.cx.replica.read_only_reason().is_some()
@@ -159,7 +159,7 @@ pub(super) fn figures(node: &Router, now: Nanos) -> Figures<'_> {
         wire_snapshots: node.cx.pages.scans.len(),
         leases: node.cx.replica.rows().leases().stats().live,
         stages: &node.cx.admission.stages,
-        engine: engine.map(|engine| EngineStats { write_pressure, ..engine }),
+        engine: Some(EngineStats { write_pressure, ..engine }),
     }
 }
 

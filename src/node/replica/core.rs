@@ -27,7 +27,7 @@ pub(crate) struct Core {
     pub raft: Raft,
     pub log: RaftLog,
     /// It has applied a committed prefix of the log.
-    pub machine: Box<dyn Machine>,
+    pub machine: Machine,
     /// Equal to the machine's rows under the reserved prefix.
     pub replicated: Replicated,
     pub read_faults: ReadFaults,
@@ -63,7 +63,7 @@ impl Core {
 
     /// The membership at the last flush, and the entry that set it. A snapshot carries both.
     pub fn durable_membership(&self) -> Option<&(LogIndex, Membership)> {
-        self.replicated.members_at(self.machine.durable_applied().0)
+        self.replicated.members_at(self.machine.flushed_applied().0)
     }
 
     /// The state at `at`. A transaction may read older states from `oldest` on.
@@ -71,7 +71,7 @@ impl Core {
         let max_tombstones = self.config.max_tombstones;
         Before {
             recent: None,
-            machine: &*self.machine,
+            machine: &self.machine,
             leases: self.replicated.leases(),
             at,
             oldest,

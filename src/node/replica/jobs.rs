@@ -4,9 +4,10 @@ use crate::replica::apply::conditions::KeyVersions;
 use crate::replica::apply::txn_facts::Answers;
 use crate::replica::disk::region_dirs::HomeError;
 use crate::replica::disk::space::Check;
-use crate::replica::machine::{ReadFault, SinkFault, VersionedSlice};
+use crate::replica::machine::{ReadFault, VersionedSlice};
 use crate::replica::raft::fetch::Fetch;
 use beachdb_base::{ReplicaId, SequenceNumber};
+use beachdb_engine::InstallFault;
 use beachdb_engine::TableVersions;
 use beachdb_env::{Env, IoResult, JobId, Lane};
 use beachdb_raft::Entry;
@@ -26,7 +27,7 @@ pub(crate) enum Done {
     /// A piece that a receiver has rejected was checked for damage.
     PieceChecked(io::Result<()>),
     /// A piece of a received snapshot was written.
-    PieceWritten(Result<(), SinkFault>),
+    PieceWritten(Result<(), InstallFault>),
     NoteWritten(IoResult<()>),
 }
 

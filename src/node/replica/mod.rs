@@ -22,9 +22,7 @@ use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, NodeConfig, PeerFacts, Tally};
 use apply::lease_clock::Urgency;
 use apply::txn_facts::Before;
-use apply::{
-    Applied, Applier, ReplayLack, ReplayStatus, has_too_many_range_deletes, trace_machine,
-};
+use apply::{Applied, Applier, ReplayLack, ReplayStatus, has_too_many_range_deletes};
 use beachdb_base::batch::{BatchRef, FLAG_RANGE_DELETES, WriteBatch, with_tombstones};
 use beachdb_base::lease::Renewals;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
@@ -34,6 +32,7 @@ use beachdb_base::usage;
 use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term,
 };
+use beachdb_engine::JobOutcome;
 use beachdb_env::JobId;
 use beachdb_env::{Completion, Env};
 use beachdb_raft::message::{Append, Body};
@@ -50,7 +49,7 @@ use disk::read_faults::ReadFaults;
 use disk::space::{LARGE_WRITE_BYTES, Space, is_put};
 use jobs::Done;
 use lifecycle::{Lifecycle, NodeState};
-use machine::{Machine, MachineOutcome};
+use machine::Machine;
 use neighbors::{Neighbors, RegionView};
 use new_rules::NewRules;
 use rows::Replicated;
@@ -97,7 +96,7 @@ pub(crate) struct Parts {
     /// The cluster to which the log belongs.
     pub cluster: ClusterUid,
     /// The state machine, which has applied a prefix of the log.
-    pub machine: Box<dyn Machine>,
+    pub machine: Machine,
     /// The machine's rows under the reserved prefix.
     pub replicated: Replicated,
     /// The lock of the data directory, where there is one.
@@ -520,12 +519,13 @@ impl Replica {
         done: Completion,
     ) -> Result<Stored, FatalError> {
         let core = &mut self.core;
+        let ns = done.finished_at.since(core.machine.flush_started_at());
         let outcome = core.machine.job_done(done).map_err(|e| FatalError::new("the engine", e))?;
-        trace_machine(core, step.now);
+        core.machine.trace(step.now, &mut core.trace);
         match outcome {
-            MachineOutcome::NotMine(done) => unreachable!("job {:?} has no owner", done.id),
-            MachineOutcome::Nothing => {}
-            MachineOutcome::Flushed { index, table, ns } => {
+            JobOutcome::NotMine(done) => unreachable!("job {:?} has no owner", done.id),
+            JobOutcome::Nothing => {}
+            JobOutcome::Flushed { index, table, .. } => {
                 if let Some((table, bytes)) = table {
                     core.trace.record(step.now, TraceEvent::Flush { table, bytes, ns });
                     log::debug!(
@@ -540,7 +540,9 @@ impl Replica {
                 self.sender.set_wants_flush(false);
                 self.sender.start_transfers(&mut self.core, &mut step);
             }
-            MachineOutcome::Installed { index, term, membership, rows } => {
+            JobOutcome::SnapshotInstalled { index, term, rows } => {
+                let membership = core.machine.end_install();
+
                 // 1. The machine has the snapshot durably. Only now may the log lose its entries.
                 //    The next start completes this step if the node crashes before it.
                 if core.log.installed((index, term), membership.clone()) {
@@ -553,7 +555,8 @@ impl Replica {
                 self.roster_changed_at = index;
                 return Ok(Stored::Installed { at: (index, term), membership });
             }
-            MachineOutcome::InstallFailed { reason } => {
+            JobOutcome::SnapshotFailed { reason } => {
+                core.machine.end_install();
                 self.receiver.install_failed(&mut step, reason)
             }
         }
@@ -647,7 +650,7 @@ impl Replica {
 
     /// The replies to a slice are on their way. Raft and the log learn how far the state is.
     pub fn report_applied(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
-        trace_machine(&mut self.core, now);
+        self.core.machine.trace(now, &mut self.core.trace);
         let applied = self.core.machine.applied().0;
         self.core.log.applied_to(applied);
         self.apply.begin_measuring(now);
@@ -993,7 +996,7 @@ impl Replica {
     }
 
     fn cannot_apply(&self) -> bool {
-        self.apply.stuck().is_some() || has_too_many_range_deletes(&*self.core.machine)
+        self.apply.stuck().is_some() || has_too_many_range_deletes(&self.core.machine)
     }
 
     fn can_apply(&self) -> bool {
@@ -1240,12 +1243,12 @@ impl Replica {
         &mut self.core.log
     }
 
-    pub const fn machine(&self) -> &dyn Machine {
-        &*self.core.machine
+    pub const fn machine(&self) -> &Machine {
+        &self.core.machine
     }
 
-    pub const fn machine_mut(&mut self) -> &mut dyn Machine {
-        &mut *self.core.machine
+    pub const fn machine_mut(&mut self) -> &mut Machine {
+        &mut self.core.machine
     }
 
     pub const fn rows(&self) -> &Replicated {

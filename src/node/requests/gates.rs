@@ -9,7 +9,7 @@ use super::context::Context;
 use super::reads::size::ReadSize;
 use super::table::Slot;
 use super::tasks::{self, TaskId, with};
-use crate::replica::machine::Scanner;
+use crate::replica::machine::Machine;
 use beachdb_base::limits::{READ_TURN_BYTES, RequestMemory, SCAN_TURN_STEPS};
 use beachdb_base::trace::Stage;
 use std::collections::VecDeque;
@@ -109,7 +109,7 @@ pub(crate) fn is_free(cx: &Context, gate: Gate, ticket: &Slot) -> bool {
 pub(crate) async fn enter(
     mut gate: Gate,
     ticket: &Slot,
-    estimate: impl FnOnce(&dyn Scanner) -> ReadSize,
+    estimate: impl FnOnce(&Machine) -> ReadSize,
 ) {
     if !with(|cx| is_free(cx, gate, ticket)) {
         with(|cx| {

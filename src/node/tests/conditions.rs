@@ -187,7 +187,7 @@ fn read_ahead_is_bounded() {
         written(cluster.reply(1, origin).unwrap());
     }
     assert_eq!(lookups(&cluster).1, 3_000, "each key is read once");
-    assert_eq!(cluster.node(1).router.cx.replica.apply.conditions().keys().len(), 0);
+    assert_eq!(cluster.node(1).cx.replica.apply.conditions().keys().len(), 0);
 }
 
 /// Conditions are read in their own lane, so a client's slow reads do not delay writes.

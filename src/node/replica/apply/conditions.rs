@@ -33,13 +33,13 @@ use crate::ReadFault;
 use crate::replica::apply::condition_keys::{ConditionKeys, Version};
 use crate::replica::core::Core;
 use crate::replica::jobs::{self, ApplyDone};
-use crate::replica::machine::{SeqLookup, SeqRead};
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::SessionOutcome;
 use beachdb_base::batch::{BatchRef, FLAG_CONDITIONS};
 use beachdb_base::conditions::{FailedCondition, first_failed};
 use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, SequenceNumber};
+use beachdb_engine::{Get, GetJob};
 use beachdb_env::Lane;
 use beachdb_raft::{Entry, Persist};
 
@@ -84,7 +84,7 @@ pub(crate) struct Conditions {
 struct Undecided;
 
 /// A key and the read that finds its version, or why there is none.
-type KeyRead = (Vec<u8>, Result<Box<dyn SeqRead>, ReadFault>);
+type KeyRead = (Vec<u8>, Result<GetJob, ReadFault>);
 
 /// A key and the sequence number that wrote its value, or why it could not be read.
 type KeyVersion = (Vec<u8>, Result<Option<SequenceNumber>, ReadFault>);
@@ -191,9 +191,10 @@ impl Conditions {
             Some(Version::Known(present)) => Ok(present),
             Some(Version::Reading(_)) => Err(Undecided),
             None => match core.machine.get_seq(key) {
-                Ok(SeqLookup::Ready(present)) => Ok(present),
+                Ok(Get::Found { seq, .. }) => Ok(Some(seq)),
+                Ok(Get::Missing) => Ok(None),
                 // The job meets the fault again, and reports it.
-                Ok(SeqLookup::Disk(_)) | Err(_) => Err(Undecided),
+                Ok(Get::NeedsDisk(_)) | Err(_) => Err(Undecided),
             },
         })
     }
@@ -247,8 +248,9 @@ impl Conditions {
                 continue;
             }
             let version = match core.machine.get_seq(key) {
-                Ok(SeqLookup::Ready(present)) => Version::Known(present),
-                Ok(SeqLookup::Disk(read)) => {
+                Ok(Get::Found { seq, .. }) => Version::Known(Some(seq)),
+                Ok(Get::Missing) => Version::Known(None),
+                Ok(Get::NeedsDisk(read)) => {
                     reads.push((key.to_vec(), Ok(read)));
                     Version::Reading(*round)
                 }
@@ -278,7 +280,8 @@ impl Conditions {
             if reads.len() > 1 {
                 reads.iter().filter_map(|(_, read)| read.as_ref().ok()).for_each(|r| r.prefetch());
             }
-            let found = reads.into_iter().map(|(key, read)| (key, read.and_then(SeqRead::run)));
+            let run = |read: GetJob| Ok(read.run()?.map(|(seq, _)| seq));
+            let found = reads.into_iter().map(|(key, read)| (key, read.and_then(run)));
             KeyVersions { round, keys: found.collect() }
         };
         jobs::spawn(&core.env, Lane::Replica, ApplyDone::Versions, work);

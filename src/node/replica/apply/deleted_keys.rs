@@ -23,14 +23,14 @@ impl DeletedKeys {
         let keys = all.saturating_sub(tombstones.count() as u64);
         self.total += keys;
 
-        let flushed = core.machine.durable_applied().0;
+        let flushed = core.machine.flushed_applied().0;
         self.recent.retain(|(index, _)| *index > flushed);
         self.recent.push_back((core.machine.applied().0, keys));
     }
 
     /// The engine's counts, with these keys.
     pub fn key_counts(&self, core: &Core) -> KeyCounts {
-        let flushed = core.machine.durable_applied().0;
+        let flushed = core.machine.flushed_applied().0;
         let unflushed = self.recent.iter().filter(|(index, _)| *index > flushed);
         let mut counts = core.machine.key_counts();
         counts.keys = counts.keys.saturating_sub(unflushed.map(|(_, keys)| keys).sum());

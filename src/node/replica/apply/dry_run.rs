@@ -4,9 +4,10 @@
 //! creates no child, and a small range gets no tombstones.
 
 use super::txns::{EntryState, Txns};
-use crate::replica::machine::{Machine, ReadFault};
+use crate::Replicated;
+use crate::replica::machine::Machine;
+use crate::replica::machine::ReadFault;
 use crate::replica::rows::{Judged, Outcome};
-use crate::{EngineMachine, Replicated};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::conditions::first_failed;
 use beachdb_base::limits::MAX_TXN_RANGE_KEYS;
@@ -28,7 +29,7 @@ pub(crate) enum PutKind {
 
 /// The state of a stopped node, with the entries that were applied in memory.
 pub(crate) struct DryRun {
-    machine: Box<dyn Machine>,
+    machine: Machine,
     rows: Replicated,
 }
 
@@ -38,13 +39,13 @@ impl DryRun {
         let engine = Engine::open_to_look(env, EngineOptions::new(engine_dir))?;
         let rows = Replicated::of_engine(max_sessions, &engine)?;
 
-        let mut machine: Box<dyn Machine> = Box::new(EngineMachine::new(engine));
+        let mut machine = Machine::new(engine);
         machine.keep_history(rows.floor());
         Ok(Self { machine, rows })
     }
 
-    pub fn machine(&self) -> &dyn Machine {
-        &*self.machine
+    pub fn machine(&self) -> &Machine {
+        &self.machine
     }
 
     pub fn into_rows(self) -> Replicated {
@@ -60,7 +61,7 @@ impl DryRun {
         let batch = BatchRef::parse(&entry.payload).map_err(|e| super::not_a_batch(entry, &e))?;
         let judged = self.judge(entry, &batch)?;
         let outcome =
-            self.rows.apply(&mut *self.machine, (entry.index, entry.term), batch, &judged)?;
+            self.rows.apply(&mut self.machine, (entry.index, entry.term), batch, &judged)?;
 
         match (outcome, judged) {
             (Outcome::Written(_), Judged::Apply) => {

@@ -191,7 +191,7 @@ impl History {
         }
         // A read from here on may be rounded down to the state just before.
         let to = core.replicated.timeline().whole_after(to.prev()).next();
-        core.replicated.shorten_history(&mut *core.machine, to);
+        core.replicated.shorten_history(&mut core.machine, to);
         self.cuts.add(now, why, to);
     }
 

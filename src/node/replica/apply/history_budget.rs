@@ -79,7 +79,7 @@ impl Budget {
         bytes: u64,
         every_ns: u64,
     ) -> SequenceNumber {
-        let state = (core.machine.durable_applied().0, core.machine.range_deletes());
+        let state = (core.machine.flushed_applied().0, core.machine.range_deletes());
         let may_differ = self.measured != state || core.machine.read_only_reason().is_some();
         if self.job.is_some() {
             // The pause follows the job, so that a slow disk is not measured all the time.
@@ -89,8 +89,9 @@ impl Budget {
             self.next_job = now.plus(every_ns);
             let sample = core.machine.sample_history(bytes);
 
-            self.job = sample
-                .map(|read| jobs::spawn(&core.env, Lane::Read, ApplyDone::HistoryFloor, read));
+            self.job = sample.map(|read| {
+                jobs::spawn(&core.env, Lane::Read, ApplyDone::HistoryFloor, || Ok(read.run()?))
+            });
             if self.job.is_none() {
                 self.floor = SequenceNumber::ZERO;
             }

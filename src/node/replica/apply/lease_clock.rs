@@ -267,7 +267,7 @@ impl LeaseClock {
             if self.is_in_flight(core) {
                 return None;
             }
-            if core.machine.room() == WriteRoom::Ok && !space.is_read_only(core) {
+            if core.machine.write_room() == WriteRoom::Ok && !space.is_read_only(core) {
                 due = due.min(self.next_checkpoint);
             }
             due.max(self.next_timer)
@@ -317,7 +317,7 @@ impl LeaseClock {
         }
         // Renewals write rows, so they wait for room like other writes. Nothing ends meanwhile.
         if !self.ids.is_empty()
-            && core.machine.room() != WriteRoom::Ok
+            && core.machine.write_room() != WriteRoom::Ok
             && core.machine.read_only_reason().is_none()
         {
             return None;

@@ -28,8 +28,8 @@ use crate::replica::Phase;
 use crate::replica::apply::txn_facts::Decision;
 use crate::replica::core::Core;
 use crate::replica::jobs::{self, ApplyDone};
-use crate::replica::machine::Compacted;
-use crate::replica::machine::{Capacity, ReadFault};
+use crate::replica::machine::Machine;
+use crate::replica::machine::ReadFault;
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
 use crate::replica::rows::{Judged, Outcome};
 use crate::replica::step::Step;
@@ -39,11 +39,10 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::MAX_APPLIED_RANGE_DELETES;
 use beachdb_base::limits::SEGMENTS_AT_OPEN;
-use beachdb_base::recorder::TraceEvent;
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
-use beachdb_engine::{FrozenSize, WriteRoom};
+use beachdb_engine::WriteRoom;
 use beachdb_env::JobId;
 use beachdb_env::Lane;
 use beachdb_raft::Persist;
@@ -226,7 +225,7 @@ impl Applier {
         let is_replayed = self.has_caught_up(core) && std::mem::take(&mut self.flushes_replay);
 
         // The history is shortened first, so that the compaction below can drop range deletes.
-        if core.machine.applied().0 < self.commit && has_too_many_range_deletes(&*core.machine) {
+        if core.machine.applied().0 < self.commit && has_too_many_range_deletes(&core.machine) {
             self.history.shorten(core, now, SequenceNumber::MAX, CutReason::RangeDeletes);
         }
         core.machine.maintain(now, wants_flush || log_is_large || is_replayed);
@@ -236,7 +235,7 @@ impl Applier {
         if !self.split.is_waiting() {
             self.wait.end(Need::Child);
         }
-        trace_machine(core, now);
+        core.machine.trace(now, &mut core.trace);
     }
 
     /// Whether a committed entry can be applied now.
@@ -247,13 +246,13 @@ impl Applier {
 
     /// Whether committed entries wait for something other than a read. The module lists the cases.
     pub fn is_paused(&self, core: &Core, is_installing: bool) -> bool {
-        if is_installing || has_too_many_range_deletes(&*core.machine) {
+        if is_installing || has_too_many_range_deletes(&core.machine) {
             return true;
         }
 
         // Admission has reserved the room for a leader's writes, but only for their own bytes.
         let is_admitted = core.raft.role() == Role::Leader && self.has_caught_up(core);
-        if (is_admitted && !self.has_deleted_many) || core.machine.room() == WriteRoom::Ok {
+        if (is_admitted && !self.has_deleted_many) || core.machine.write_room() == WriteRoom::Ok {
             return false;
         }
 
@@ -317,7 +316,7 @@ impl Applier {
             //    get the same result.
             let before = core.machine.last_seq();
             let at = (entry.index, entry.term);
-            let outcome = core.replicated.apply(&mut *core.machine, at, batch, &judged);
+            let outcome = core.replicated.apply(&mut core.machine, at, batch, &judged);
             let outcome = outcome.map_err(|e| FatalError::new("apply", e))?;
             self.has_deleted_many = judged.deleted_keys() > MANY_DELETES;
             self.wait.forget_fault();
@@ -397,7 +396,7 @@ impl Applier {
             return Ok(judged);
         }
 
-        let found = self.small_ranges.tombstones(&*core.machine, batch, &mut self.costly_ranges);
+        let found = self.small_ranges.tombstones(&core.machine, batch, &mut self.costly_ranges);
         if self.small_ranges.take_costly() {
             // A search can skip what the next range delete hides only in sstables.
             core.machine.freeze();
@@ -778,18 +777,8 @@ impl Applier {
 }
 
 /// Whether apply pauses until compaction has applied some range deletes.
-pub(crate) fn has_too_many_range_deletes(machine: &dyn Capacity) -> bool {
+pub(crate) fn has_too_many_range_deletes(machine: &Machine) -> bool {
     machine.range_deletes() > MAX_APPLIED_RANGE_DELETES
-}
-
-/// Records the flushes and compactions that the state machine has begun by itself.
-pub(super) fn trace_machine(core: &mut Core, now: Nanos) {
-    while let Some(FrozenSize { entries, bytes }) = core.machine.take_frozen() {
-        core.trace.record(now, TraceEvent::MemtableFrozen { entries, bytes });
-    }
-    if let Some(Compacted { level, bytes, ns }) = core.machine.take_compacted() {
-        core.trace.record(now, TraceEvent::Compaction { level, bytes, ns });
-    }
 }
 
 fn not_a_batch(entry: &Entry, error: &BatchError) -> FatalError {

@@ -12,7 +12,8 @@
 //! - Nothing is applied while a job runs, so the job reads the state before the entry.
 
 use super::txn_facts::key_slice;
-use crate::replica::machine::{DiskRead, Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
+use crate::replica::machine::Machine;
+use crate::replica::machine::{DiskRead, Lookup, ReadFault, SliceRange, VersionedSlice};
 use beachdb_base::batch::{BatchRef, Op};
 use bytes::Bytes;
 use std::collections::{BTreeSet, VecDeque};
@@ -58,7 +59,7 @@ impl SmallRanges {
     /// result to [`SmallRanges::add`], and tries again.
     pub fn tombstones(
         &mut self,
-        machine: &dyn Machine,
+        machine: &Machine,
         batch: &BatchRef<'_>,
         costly: &mut CostlyRanges,
     ) -> Result<Vec<Option<Vec<Bytes>>>, DiskRead<VersionedSlice>> {
@@ -82,7 +83,7 @@ impl SmallRanges {
     /// Reads a range until its end, or until it is known not to be small.
     fn search(
         &mut self,
-        machine: &dyn Machine,
+        machine: &Machine,
         start: &[u8],
         end: &[u8],
     ) -> Result<Search, DiskRead<VersionedSlice>> {

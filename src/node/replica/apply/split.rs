@@ -182,22 +182,17 @@ impl Splitting {
         let Some(waiting) = self.waiting.as_mut().filter(|waiting| !waiting.is_submitted) else {
             return;
         };
-        if core.machine.durable_applied().0 < core.machine.applied().0 {
+        if core.machine.flushed_applied().0 < core.machine.applied().0 {
             core.machine.freeze();
             return core.machine.maintain(now, false);
         }
         let Waiting { at, ref split, .. } = *waiting;
         let node = core.identity.node_id;
         waiting.is_submitted = true;
-        let Some((tables, listed)) = core.machine.pin_tables().zip(split.members.member(node))
-        else {
-            // A machine without files has nothing to give to a child.
-            self.created = at.0;
-            self.waiting = None;
-            return;
-        };
+        let tables = core.machine.pin_tables();
+        let listed = split.members.member(node).expect("only a listed member creates the child");
         let first_name = split.birth.parent.id.first_name(&core.identity.cluster_id);
-        let baseline = core.machine.durable_applied();
+        let baseline = core.machine.flushed_applied();
         let child = NewChild {
             identity: Identity {
                 cluster_id: split.birth.child.id.name(first_name),

@@ -267,7 +267,7 @@ impl Txns {
     pub fn read_ahead(&mut self, core: &mut Core, recent: &ChangeBuffer, entries: &[Entry]) {
         let is_known = |key: &[u8]| recent.version(key, recent.through()).is_some();
         for entry in entries.iter().filter(|entry| may_be_txn(&entry.payload)) {
-            if !self.has_room() || !core.machine.may_read_disk() {
+            if !self.has_room() || !core.machine.has_tables() {
                 break;
             }
             if let Some(txn) = self.decoded.look_ahead(entry) {
@@ -322,7 +322,7 @@ fn may_be_txn(payload: &[u8]) -> bool {
 /// The state by which the next entry is judged.
 #[derive(Clone, Copy)]
 pub(crate) struct EntryState<'a> {
-    pub machine: &'a dyn Machine,
+    pub machine: &'a Machine,
     pub rows: &'a Replicated,
     pub recent: Option<&'a ChangeBuffer>,
     pub max_tombstones: usize,
@@ -332,7 +332,7 @@ impl<'a> EntryState<'a> {
     pub fn of(core: &'a Core, recent: &'a ChangeBuffer) -> Self {
         let Core { machine, replicated, config, .. } = core;
         Self {
-            machine: &**machine,
+            machine,
             rows: replicated,
             recent: Some(recent),
             max_tombstones: config.max_tombstones,

@@ -162,7 +162,8 @@ impl Free {
 }
 
 fn memtable_bytes(core: &Core) -> u64 {
-    core.machine.engine_stats().map_or(0, |stats| stats.memtable_bytes + stats.frozen_bytes)
+    let stats = core.machine.stats();
+    stats.memtable_bytes + stats.frozen_bytes
 }
 
 /// The result of the job that runs every second.
@@ -280,7 +281,7 @@ impl Space {
         let cannot_flush = core.machine.read_only_reason().is_some();
         if self.log_full
             || self.data_dir.lost().is_some()
-            || (cannot_flush && core.machine.room() != WriteRoom::Ok)
+            || (cannot_flush && core.machine.write_room() != WriteRoom::Ok)
             || beachdb_base::planted!(FullLeaderRefusesRenewals)
         {
             return false;
@@ -399,7 +400,7 @@ impl Space {
 
     /// The bytes that the log and the flushes have written since the start.
     fn written_bytes(&self, core: &Core) -> u64 {
-        self.all_logged_bytes + core.machine.engine_stats().map_or(0, |stats| stats.flushed_bytes)
+        self.all_logged_bytes + core.machine.stats().flushed_bytes
     }
 
     /// Whether less than the reserve was free at the last measurement.

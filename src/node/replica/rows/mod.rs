@@ -33,7 +33,7 @@
 //! clock, on the leader, or on a waiting client.
 
 use crate::replica::apply::txn_facts::{Decision, TxnVerdict};
-use crate::replica::machine::Writer;
+use crate::replica::machine::Machine;
 use crate::replica::rows::alarms::{ALARM_ROWS, Alarms};
 use crate::replica::rows::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
 use crate::replica::rows::region_rows::{OTHER_ROWS, OWN_ROW, RegionRefusal, RegionRows};
@@ -483,7 +483,7 @@ impl Replicated {
     }
 
     /// Drops the history of this replica before a sequence number.
-    pub(crate) fn shorten_history(&mut self, machine: &mut dyn Writer, to: SequenceNumber) {
+    pub(crate) fn shorten_history(&mut self, machine: &mut Machine, to: SequenceNumber) {
         self.shortened_to = self.shortened_to.max(to);
         machine.keep_history(self.local_floor());
     }
@@ -509,7 +509,7 @@ impl Replicated {
     /// together. `judged` counts unless its session refuses the entry.
     pub(crate) fn apply(
         &mut self,
-        machine: &mut dyn Writer,
+        machine: &mut Machine,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         judged: &Judged,
@@ -650,7 +650,7 @@ impl Replicated {
         self.timeline.begin(last, &mut self.rows);
     }
 
-    fn set_floor(&mut self, machine: &mut dyn Writer, floor: SequenceNumber) {
+    fn set_floor(&mut self, machine: &mut Machine, floor: SequenceNumber) {
         if self.floor != Some(floor) {
             self.uses(FEATURE_HISTORY);
             self.floor = Some(floor);
@@ -661,7 +661,7 @@ impl Replicated {
 
     /// Begins the history under the sequence number of this entry. In a cluster that an earlier
     /// version has created, this happens at the first transaction or lease.
-    fn need_history(&mut self, machine: &mut dyn Writer) {
+    fn need_history(&mut self, machine: &mut Machine) {
         if self.floor.is_none() {
             let floor = machine.last_seq().next();
             self.set_floor(machine, floor);
@@ -672,7 +672,7 @@ impl Replicated {
     /// number of their own.
     fn apply_leases(
         &mut self,
-        machine: &mut dyn Writer,
+        machine: &mut Machine,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         change: &LeaseChange,
@@ -716,7 +716,7 @@ impl Replicated {
     /// Applies a user's batch as it was judged, with the rows that changed.
     fn apply_user(
         &mut self,
-        machine: &mut dyn Writer,
+        machine: &mut Machine,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         judged: &Judged,
@@ -735,7 +735,13 @@ impl Replicated {
                 match verdict {
                     Ok(Decision { plan, attachments }) => {
                         self.leases.change_attachments(attachments, &mut self.rows);
-                        machine.apply_plan(index, term, plan, &self.rows)
+                        machine.apply_txn_with_ranges(
+                            index,
+                            term,
+                            &plan.changes,
+                            &plan.ranges,
+                            &self.rows,
+                        )
                     }
                     Err(_) => machine.apply_txn(index, term, &[], &self.rows),
                 }
@@ -777,7 +783,7 @@ impl Replicated {
 
     fn begin_session(
         &mut self,
-        machine: &mut dyn Writer,
+        machine: &mut Machine,
         (index, term): (LogIndex, Term),
         owner: Option<&str>,
     ) -> Outcome {
@@ -820,7 +826,7 @@ impl Replicated {
 
     fn apply_session_write(
         &mut self,
-        machine: &mut dyn Writer,
+        machine: &mut Machine,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         write: SessionWrite,
@@ -882,7 +888,7 @@ impl Replicated {
     /// Applies an entry without operations of a user. Returns the sequence number of its last row.
     fn apply_rows(
         &mut self,
-        machine: &mut dyn Writer,
+        machine: &mut Machine,
         (index, term): (LogIndex, Term),
     ) -> SequenceNumber {
         machine.apply(index, term, None, &self.rows);

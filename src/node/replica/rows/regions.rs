@@ -2,7 +2,7 @@
 //! step.
 
 use super::{Outcome, Replicated};
-use crate::replica::machine::Writer;
+use crate::replica::machine::Machine;
 use crate::replica::rows::region_rows::RegionRefusal;
 use crate::types::{FEATURE_RANGE_DELETES, FEATURE_REGIONS};
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -50,7 +50,7 @@ impl Replicated {
 
     pub(super) fn apply_keys(
         &mut self,
-        machine: &mut dyn Writer,
+        machine: &mut Machine,
         (index, term): (LogIndex, Term),
         change: &KeysChange,
     ) -> Outcome {
@@ -78,7 +78,7 @@ impl Replicated {
         }
         if let Ok((_, Some(lost))) = &changed {
             machine.keep_only(self.regions.range());
-            machine.free(lost);
+            machine.compact(&lost.start, (!lost.end.is_empty()).then_some(&lost.end));
         }
         match changed {
             Ok((Some(region), _)) => Outcome::Reserved { index, region },
@@ -90,7 +90,7 @@ impl Replicated {
     /// Changes the rows. Returns the number that was issued, and the keys that the region loses.
     fn change_regions(
         &mut self,
-        machine: &dyn Writer,
+        machine: &Machine,
         change: &KeysChange,
     ) -> Result<(Option<RegionId>, Option<KeyRange>), RegionRefusal> {
         let regions = &mut self.regions;

@@ -120,7 +120,7 @@ impl LogRetention {
 
     /// Whether a purge waits only for a flush.
     pub fn wants_flush(&self, core: &Core) -> bool {
-        core.machine.durable_applied().0 < self.purge_to
+        core.machine.flushed_applied().0 < self.purge_to
             && self.purge_to <= core.machine.applied().0
     }
 

@@ -31,7 +31,7 @@ use crate::replica::apply::split::Splitting;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::jobs::{self, Done};
-use crate::replica::machine::{SinkFault, SnapshotSink};
+use crate::replica::machine::SnapshotSink;
 use crate::replica::pace::Meter;
 use crate::replica::step::Step;
 use crate::status::ReceiveStatus;
@@ -40,6 +40,7 @@ use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::MAX_SNAPSHOT_BODY_BYTES;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
+use beachdb_engine::InstallFault;
 use beachdb_env::{JobId, Lane};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply};
@@ -82,7 +83,7 @@ struct Incoming {
     id: TransferId,
     session: u64,
     meta: Arc<SnapshotMeta>,
-    sink: Box<dyn SnapshotSink>,
+    sink: SnapshotSink,
     /// The accepted chunks that wait to be written.
     queue: VecDeque<Bytes>,
     /// The bytes accepted so far, which is the offset of the next chunk.
@@ -380,8 +381,8 @@ impl Receiver {
         // Only one write is in flight, so the sink receives the chunks in order.
         if let Some(data) = incoming.queue.pop_front() {
             let len = data.len() as u64;
-            let write = incoming.sink.write(incoming.written, data);
-            let job = jobs::spawn(&core.env, Lane::Maintenance, Done::PieceWritten, write);
+            let write = incoming.sink.files.write(incoming.written, data);
+            let job = jobs::spawn(&core.env, Lane::Maintenance, Done::PieceWritten, || write.run());
             incoming.writing = Some((job, len));
         } else if incoming.is_complete() {
             self.install_received(core, step, split);
@@ -395,7 +396,7 @@ impl Receiver {
         step: &mut Step<'_>,
         split: &Splitting,
         job: JobId,
-        result: Result<(), SinkFault>,
+        result: Result<(), InstallFault>,
     ) {
         // The write of an abandoned transfer needs no further action.
         let Some(incoming) = &mut self.incoming else { return };
@@ -422,11 +423,11 @@ impl Receiver {
 
                 self.write_next(core, step, split);
             }
-            Err(SinkFault::Refused(reason)) => {
+            Err(InstallFault::Refused(reason)) => {
                 self.abandon();
                 self.reply_to_chunk(step, id, session, ChunkReply::Refused(reason));
             }
-            Err(SinkFault::Fatal(error)) => {
+            Err(InstallFault::Fatal(error)) => {
                 self.abandon();
                 let fatal = FatalError::new("the engine", error);
                 step.fail(fatal);

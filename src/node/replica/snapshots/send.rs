@@ -52,6 +52,7 @@ use beachdb_raft::{FollowerStatus, ProgressState, Role};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 
 /// Most snapshots that are sent at the same time, each with its files pinned; other followers wait
 /// for their turn.
@@ -115,7 +116,7 @@ struct Transfer {
     id: u64,
     /// The next piece is read only if fewer bytes than this are between `acked` and `next`.
     window: u64,
-    source: Box<dyn SnapshotSource>,
+    source: SnapshotSource,
     acked: u64,
     next: u64,
     /// The read of the piece at `next`.
@@ -185,15 +186,15 @@ impl Sender {
 
     /// The lowest index of a snapshot that is being sent.
     pub fn lowest_source(&self) -> Option<LogIndex> {
-        self.transfers.values().map(|t| t.source.meta().index).min()
+        self.transfers.values().map(|t| t.source.meta.index).min()
     }
 
     /// The transfers, for STATUS.
     pub fn status(&self, now: Nanos) -> Vec<TransferStatus> {
         let status = |(to, t): (&ReplicaId, &Transfer)| TransferStatus {
             to: to.node.0,
-            index: t.source.meta().index.0,
-            bytes: t.source.meta().bytes,
+            index: t.source.meta.index.0,
+            bytes: t.source.meta.bytes,
             acked: t.acked,
             bytes_per_s: t.sent.bytes_per_s(now),
         };
@@ -293,7 +294,7 @@ impl Sender {
                 .durable_membership()
                 .filter(|(_, m)| !m.is_empty() && (!is_alone || m.replica(me).is_some()))
                 .cloned();
-            let something = core.machine.durable_applied().0 > LogIndex::ZERO;
+            let something = core.machine.flushed_applied().0 > LogIndex::ZERO;
             let Some(membership) = membership.filter(|_| something) else {
                 self.wants_flush = true;
                 return;
@@ -308,7 +309,7 @@ impl Sender {
             };
             self.waiting.remove(&to);
             let id = self.name(core.raft.term());
-            let meta = source.meta();
+            let meta = Arc::clone(&source.meta);
             log::info!(
                 "snapshot: sending entry={} bytes={} to={to} transfer={id}",
                 meta.index,
@@ -458,18 +459,18 @@ impl Sender {
             self.counters.completed += u64::from(all);
             if all {
                 let node = to.node.0;
-                let index = transfer.source.meta().index.0;
+                let index = transfer.source.meta.index.0;
                 let bytes = transfer.bytes();
                 core.trace.record(step.now, TraceEvent::SnapshotSent { node, index, bytes });
             }
-            retention.hold(&core.config, step.now, to, transfer.source.meta().index);
+            retention.hold(&core.config, step.now, to, transfer.source.meta.index);
         }
         self.start_transfers(core, step);
     }
 
     fn fail(&mut self, core: &mut Core, step: &mut Step<'_>, to: ReplicaId, how: &str) {
         let Some(transfer) = self.transfers.remove(&to) else { return };
-        let index = transfer.source.meta().index;
+        let index = transfer.source.meta.index;
         let reason = format!("the snapshot of entry {index} {how}");
         let timeout = core.config.raft.election_timeout_ns;
         let (until, failures) = self.rest(step.now, to, reason, timeout);
@@ -553,12 +554,7 @@ impl Sender {
 
 impl Transfer {
     /// Nothing of it was sent yet.
-    fn new(
-        now: Nanos,
-        (session, id): (u64, u64),
-        window: u64,
-        source: Box<dyn SnapshotSource>,
-    ) -> Self {
+    fn new(now: Nanos, (session, id): (u64, u64), window: u64, source: SnapshotSource) -> Self {
         Self {
             session,
             id,
@@ -589,7 +585,7 @@ impl Transfer {
     }
 
     fn bytes(&self) -> u64 {
-        self.source.meta().bytes
+        self.source.meta.bytes
     }
 
     /// Back to what the receiver has written.
@@ -635,7 +631,7 @@ impl Transfer {
     }
 
     fn chunk(&mut self, data: Bytes, crc: u32) -> SnapshotChunk {
-        let meta = std::mem::take(&mut self.sends_meta).then(|| self.source.meta().clone());
+        let meta = std::mem::take(&mut self.sends_meta).then(|| self.source.meta.clone());
         let offset = self.next;
         self.next += data.len() as u64;
         SnapshotChunk { session: self.session, transfer: self.id, meta, offset, data, crc }
@@ -649,7 +645,7 @@ impl Transfer {
         SnapshotChunk {
             session: self.session,
             transfer: self.id,
-            meta: (self.next == self.bytes()).then(|| self.source.meta().clone()),
+            meta: (self.next == self.bytes()).then(|| self.source.meta.clone()),
             offset: self.acked,
             data: Bytes::new(),
             crc: crc32c(&[]),
@@ -660,31 +656,17 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::machine::SnapshotRead;
+    use crate::machine_tests::Place;
     use beachdb_base::Membership;
     use beachdb_raft::message::SnapshotMeta;
-    use std::sync::Arc;
-
-    struct Empty(Arc<SnapshotMeta>);
-
-    impl SnapshotSource for Empty {
-        fn meta(&self) -> &Arc<SnapshotMeta> {
-            &self.0
-        }
-        fn read(&self, _offset: u64, _len: usize) -> SnapshotRead {
-            Box::new(|| Ok((Bytes::new(), 0)))
-        }
-    }
 
     fn transfer() -> Transfer {
-        let meta = SnapshotMeta {
-            index: LogIndex(9),
-            term: Term(1),
-            membership: (LogIndex::ZERO, Membership::new()),
-            bytes: 10_000,
-            body: Bytes::new(),
-        };
-        Transfer::new(Nanos::ZERO, (1, 1), 4_000, Box::new(Empty(Arc::new(meta))))
+        let mut place = Place::new(1);
+        place.put("key", "value", None);
+        place.flush();
+        let mut source = place.machine.file_snapshot((LogIndex::ZERO, Membership::new())).unwrap();
+        source.meta = Arc::new(SnapshotMeta { bytes: 10_000, ..(*source.meta).clone() });
+        Transfer::new(Nanos::ZERO, (1, 1), 4_000, source)
     }
 
     /// A receiver that repeats a lower offset has restarted, and the snapshot continues from there.

@@ -4,7 +4,7 @@
 
 use super::ReadWork;
 use super::scans::ScanPlan;
-use crate::replica::machine::Scanner;
+use crate::replica::machine::Machine;
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::SMALL_READ_BYTES;
 use beachdb_base::txn::{Txn, TxnOp};
@@ -33,18 +33,18 @@ impl ReadSize {
         }
     }
 
-    pub fn of_key(machine: &dyn Scanner, key: &[u8], snapshot: SequenceNumber) -> Self {
+    pub fn of_key(machine: &Machine, key: &[u8], snapshot: SequenceNumber) -> Self {
         match Estimate::new(machine).add(ReadExtent::Key(key), snapshot).size() {
             Self::Medium => Self::Lookup,
             size => size,
         }
     }
 
-    pub fn of_scan(machine: &dyn Scanner, plan: &ScanPlan) -> Self {
+    pub fn of_scan(machine: &Machine, plan: &ScanPlan) -> Self {
         Estimate::new(machine).add(plan.extent(), plan.snapshot()).size()
     }
 
-    pub fn of_txn(machine: &dyn Scanner, txn: &Txn) -> Self {
+    pub fn of_txn(machine: &Machine, txn: &Txn) -> Self {
         let work = Estimate::new(machine).add_txn(txn).size();
         if work != Self::Small
             && let Some(reply) = Estimate::new(machine).add_lookups(txn)
@@ -55,7 +55,7 @@ impl ReadSize {
         work
     }
 
-    pub fn of_work(machine: &dyn Scanner, work: &ReadWork) -> Self {
+    pub fn of_work(machine: &Machine, work: &ReadWork) -> Self {
         match work {
             ReadWork::Get { key, snapshot } => Self::of_key(machine, key, *snapshot),
             ReadWork::MultiGet { keys, snapshot } => {
@@ -73,12 +73,12 @@ impl ReadSize {
 
 /// The sum over the parts of one read.
 struct Estimate<'a> {
-    machine: &'a dyn Scanner,
+    machine: &'a Machine,
     bytes: usize,
 }
 
 impl<'a> Estimate<'a> {
-    const fn new(machine: &'a dyn Scanner) -> Self {
+    const fn new(machine: &'a Machine) -> Self {
         Self { machine, bytes: 0 }
     }
 

@@ -26,7 +26,8 @@ use super::table::{Slot, State, Ticket};
 use super::tasks::{self, with};
 use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::apply::txn_facts::{Step, TxnFacts};
-use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner, SliceRange, VersionedSlice};
+use crate::replica::machine::Machine;
+use crate::replica::machine::{DiskRead, Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
 use crate::replica::rows::txn_refusal;
 use beachdb_base::SequenceNumber;
@@ -316,7 +317,7 @@ impl<'a> Reader<'a> {
     async fn look_up<T: Send + 'static>(
         &self,
         steps: fn(&T) -> usize,
-        find: impl FnOnce(&dyn Scanner) -> Result<Lookup<T>, ReadFault>,
+        find: impl FnOnce(&Machine) -> Result<Lookup<T>, ReadFault>,
     ) -> Result<T, Refusal> {
         if with(gates::is_spent) {
             gates::pause().await;
@@ -367,12 +368,12 @@ fn only_key(txn: &Txn) -> Option<(&[u8], bool)> {
 
 /// Reads one key as a slice. Its entry always fits in an empty reply.
 fn read_key(
-    machine: &dyn Scanner,
+    machine: &Machine,
     key: &[u8],
     at: SequenceNumber,
     keys_only: bool,
 ) -> Result<Lookup<VersionedSlice>, ReadFault> {
-    let found = machine.get_versioned(key, Some(at), !keys_only)?;
+    let found = machine.get_versioned(key, Some(at), if keys_only { 0 } else { usize::MAX })?;
     let key = Bytes::copy_from_slice(key);
     Ok(found.map(move |found| {
         let Some((version, value)) = found else { return VersionedSlice::default() };

@@ -4,9 +4,15 @@
 //! order, and looks up only the first change of each. A lagging watch then takes its replies from
 //! the result. It needs further jobs only for the states that exceed the search's limits.
 
-use crate::replica::machine::{FrozenReader, ReadFault};
+use crate::replica::machine::ReadFault;
+use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
+use beachdb_engine::{EngineError, VersionedValue};
 use bytes::Bytes;
+
+/// Gets a key at a sequence number. Blocks on the disk.
+type FrozenReader<'a> =
+    dyn Fn(&[u8], SequenceNumber) -> Result<Option<VersionedValue>, EngineError> + 'a;
 
 /// A search looks up at most this many keys. This bounds its disk reads.
 const MAX_LOOKUPS: usize = 8_192;
@@ -32,7 +38,7 @@ impl From<Changes> for LinkedChanges {
 impl LinkedChanges {
     /// Keeps all changes, and adds previous states while the combined size fits in `max_bytes`.
     /// Blocks on the disk.
-    pub fn read(changes: Changes, reader: &FrozenReader, max_bytes: usize) -> Self {
+    pub fn read(changes: Changes, reader: &FrozenReader<'_>, max_bytes: usize) -> Self {
         let mut previous = Vec::new();
         let mut bytes: usize = changes.changes.iter().map(Change::size).sum();
         let mut lookups = 0;
@@ -80,7 +86,7 @@ impl LinkedChanges {
 }
 
 /// The state of a key just before its change.
-fn look_up(reader: &FrozenReader, change: &Change) -> Result<Change, ReadFault> {
+fn look_up(reader: &FrozenReader<'_>, change: &Change) -> Result<Change, ReadFault> {
     let (key, seq) = (change.key.clone(), change.seq.prev());
     Ok(match reader(&key, seq)? {
         // Copy the value, because a slice would keep the whole sstable block in memory.
@@ -102,11 +108,13 @@ mod tests {
     /// The previous states, and the keys that were looked up.
     fn link(changes: &[Change], max_bytes: usize) -> (Vec<Option<Change>>, Vec<Bytes>) {
         let (sender, lookups) = mpsc::channel();
-        let reader: FrozenReader = Box::new(move |key, at| {
+        let reader = Box::new(move |key: &[u8], at: SequenceNumber| {
             sender.send(Bytes::copy_from_slice(key)).unwrap();
             match key {
                 b"new" => Ok(None),
-                b"unreadable" => Err(ReadFault::SnapshotTooOld { at, oldest: at.next() }),
+                b"unreadable" => {
+                    Err(EngineError::SnapshotTooOld { seq: at, oldest_readable: at.next() })
+                }
                 _ => Ok(Some((KeyVersion::first(SequenceNumber(1)), "value".into()))),
             }
         });

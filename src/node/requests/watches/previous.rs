@@ -21,7 +21,8 @@ use super::linked::LinkedChanges;
 use super::recent_values::{ChangeId, MAX_VALUE_BYTES, Outcome, RecentValues};
 use crate::Origin;
 use crate::replica::apply::change_buffer::ChangeBuffer;
-use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner};
+use crate::replica::machine::Machine;
+use crate::replica::machine::{DiskRead, Lookup, ReadFault};
 use crate::requests::context::Context;
 use crate::requests::tasks::Promise;
 use beachdb_base::Nanos;
@@ -79,7 +80,7 @@ impl Previous {
     /// Puts the previous values before the changes, which are not empty. Each lookup takes a step.
     pub fn add_to(
         &mut self,
-        machine: &dyn Scanner,
+        machine: &Machine,
         buffer: &ChangeBuffer,
         has_waited: bool,
         LinkedChanges { changes: mut found, previous }: LinkedChanges,
@@ -186,7 +187,7 @@ impl Previous {
     }
 
     /// The value before a change. It is kept for other watches if a memtable has it.
-    fn look_up(&mut self, machine: &dyn Scanner, id: &ChangeId) -> Lookup<Outcome> {
+    fn look_up(&mut self, machine: &Machine, id: &ChangeId) -> Lookup<Outcome> {
         if let Some(kept) = self.recent.get(id) {
             return Lookup::Ready(kept.clone());
         }

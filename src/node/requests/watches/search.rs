@@ -3,7 +3,8 @@
 use super::linked::LinkedChanges;
 use super::ranges::KeyRange;
 use super::searches::Size;
-use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner, Slice, SliceRange};
+use crate::replica::machine::Machine;
+use crate::replica::machine::{DiskRead, Lookup, ReadFault, Slice, SliceRange};
 use crate::requests::context::Context;
 use crate::requests::tasks::Promise;
 use beachdb_base::SequenceNumber;
@@ -47,7 +48,7 @@ pub(super) fn begin(
     needs_previous: bool,
 ) -> Begun {
     let machine = cx.replica.machine();
-    let reader = if needs_previous { machine.frozen_reader() } else { None };
+    let reader = needs_previous.then(|| machine.frozen_reader());
     let max_bytes = MAX_SEARCH_BYTES.min(cx.replica.config().change_buffer_bytes / SEARCH_SHARE);
     let of = ChangesOf {
         start: &range.start,
@@ -86,7 +87,7 @@ pub(super) fn result_bytes(cx: &Context) -> usize {
         .clamp(2 << 20, super::results::MAX_BYTES)
 }
 
-fn probe(machine: &dyn Scanner, range: &KeyRange) -> Probe {
+fn probe(machine: &Machine, range: &KeyRange) -> Probe {
     if range.single_key().is_some() {
         return Probe::IsSmall;
     }

@@ -143,7 +143,7 @@ impl Writes {
             // A stalled follower would answer BUSY, and clients would stay, although the leader has
             // room.
             let forwards = || {
-                cx.replica.machine().room() == WriteRoom::Ok
+                cx.replica.machine().write_room() == WriteRoom::Ok
                     && self.forwarding.forwards(cx, conn, arrival.opcode)
             };
             if !leadership::waits_for_leader(cx, arrival.opcode) && !forwards() {

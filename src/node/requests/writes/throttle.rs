@@ -82,7 +82,7 @@ impl Throttle {
         // All others are refused, so an operator waits for little more than the limit, and the few
         // bytes do no harm in a stall.
         let is_operator = arrival.opcode == Opcode::Admin;
-        let is_stalled = cx.replica.machine().room() == WriteRoom::Stalled && !is_operator;
+        let is_stalled = cx.replica.machine().write_room() == WriteRoom::Stalled && !is_operator;
         let may_wait = wait_ns <= MAX_WRITE_STALL_NS || is_operator;
         let is_in_time = may_wait && cx.now.plus(wait_ns) < arrival.deadline;
         if !is_stalled && (wait_ns == 0 || is_in_time) {

@@ -147,7 +147,7 @@ impl Cluster {
     ) -> (Self, u64) {
         let mut cluster = Self::of(nodes, change);
         for node in 1..=nodes {
-            cluster.driver(node).node.router.cx.replica.peers_mut().old_first_entry = Some(first);
+            cluster.driver(node).node.cx.replica.peers_mut().old_first_entry = Some(first);
         }
         let leader = cluster.elect();
         (cluster, leader)
@@ -342,7 +342,7 @@ impl Cluster {
 
     /// The snapshots that a node has installed since its start.
     pub fn installed(&self, node: u64) -> u64 {
-        self.node(node).router.cx.replica.receiver().counters().installed
+        self.node(node).cx.replica.receiver().counters().installed
     }
 
     /// All nodes have applied the same entries and hold the same data.

@@ -48,7 +48,7 @@ impl Sampler {
             Violation::new("checkpoints-can-be-restored", format!("{}: {fault}", node.replica()))
         };
         rows_from(node, RESERVED_KEY_END).map(drop).map_err(unreadable)?;
-        node.machine().internal_rows().map(drop).map_err(unreadable)
+        node.machine().internal_rows().map(drop).map_err(|error| unreadable(error.into()))
     }
 
     /// Everything in this node's state machine is what the model has at its place. A disk that

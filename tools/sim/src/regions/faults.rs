@@ -56,7 +56,7 @@ fn waits_at_split(node: &Node) -> Option<RegionId> {
 /// The step of a split that a replica has reached, as the files show it.
 pub fn step_of_split(models: &Models, machine: &Machine, region: RegionId) -> Option<&'static str> {
     let node = machine.node_of(region)?;
-    let (applied, durable) = (node.applied(), node.machine().durable_applied().0);
+    let (applied, durable) = (node.applied(), node.machine().flushed_applied().0);
     let Some(child) = waits_at_split(node) else {
         let mut splits = models.splits_of(region);
         return splits.any(|at| durable < at && at <= applied).then_some("6, before its flush");

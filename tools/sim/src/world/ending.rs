@@ -21,6 +21,7 @@
 //!    that it kept for lagging followers, even without further writes. In some runs, one node
 //!    is sick before that (`sick_node`).
 //! 5. **Equality.** All user rows and all internal rows of all nodes are equal.
+//! 6. **Requests.** Each request has ended exactly once, and no memory is reserved any more.
 
 mod sick_node;
 mod slow_disks;
@@ -136,6 +137,7 @@ impl World {
         self.give_up_log()?;
         self.converge()?;
         self.compare()?;
+        self.let_requests_end()?;
         self.rules().only_judge().finish(self.machines.iter().filter_map(Machine::node))
     }
 
@@ -163,6 +165,21 @@ impl World {
             self.run_until(self.now.plus(pause))?;
         }
         Ok(())
+    }
+
+    /// Step 6 of the ending.
+    fn let_requests_end(&mut self) -> Verdict {
+        let reserved = |world: &Self| -> Result<usize, String> {
+            world.machines.iter().filter_map(Machine::node).map(Node::check_requests).sum()
+        };
+        self.operator.rests = true;
+        self.wait_for(CONVERGENCE_TIMEOUTS, |world| !matches!(reserved(world), Ok(1..)))?;
+        let what = match reserved(self) {
+            Ok(0) => return Ok(()),
+            Ok(bytes) => format!("idle nodes still reserve {bytes} bytes: {}", self.describe()),
+            Err(broken) => broken,
+        };
+        Err(Violation::new("requests-end", what))
     }
 
     /// Step 2 of the ending. Only if another voter is up that could become the leader.

@@ -255,7 +255,7 @@ impl Attempt<'_> {
                 slice.classify(id, key, version.map(|version| version.lease));
                 continue;
             }
-            match self.machine.get_versioned(&key, Some(self.at), false) {
+            match self.machine.get_versioned(&key, Some(self.at), 0) {
                 Ok(Lookup::Ready(found)) => slice.classify(id, key, found.map(|it| it.0.lease)),
                 Ok(Lookup::Disk(read)) => unread.push((key, read)),
                 Err(fault) => unread.push((key, Box::new(|| Err(fault)))),

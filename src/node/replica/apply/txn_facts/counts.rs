@@ -47,9 +47,6 @@ pub(super) struct Counting {
 impl Attempt<'_> {
     /// See [`State::count_if_many`](beachdb_base::txn::State::count_if_many).
     pub(super) fn count_range(&mut self, start: &[u8], end: &[u8]) -> Result<Option<u64>, Missing> {
-        if !self.machine.shares_range_deletes() {
-            return Ok(None);
-        }
         let size = self.count(start, end);
         self.counting.has_gaps |= size.is_none();
         let size = size.filter(|_| !self.counting.has_gaps).ok_or(Missing)?;

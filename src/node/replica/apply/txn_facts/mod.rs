@@ -21,7 +21,8 @@
 //!   A large transaction may delete any number of keys, because it only [`counts`] most of them.
 
 use crate::replica::apply::change_buffer::ChangeBuffer;
-use crate::replica::machine::{Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
+use crate::replica::machine::Machine;
+use crate::replica::machine::{Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::replica::rows::leases::{Ending, Leases};
 use crate::replica::rows::sessions::{SessionWrite, StoredOutcome};
 use attachments::AttachmentChange;
@@ -58,7 +59,7 @@ pub(crate) type TxnVerdict = Result<Decision, TxnRefusal>;
 
 /// The state by which a transaction is judged.
 pub(crate) struct Before<'a> {
-    pub machine: &'a dyn Machine,
+    pub machine: &'a Machine,
     /// It has some of the machine's versions, and finds them faster.
     pub recent: Option<&'a ChangeBuffer>,
     pub leases: &'a Leases,
@@ -306,7 +307,7 @@ struct Missing;
 struct Attempt<'a> {
     facts: &'a TxnFacts,
     recent: Option<&'a ChangeBuffer>,
-    machine: &'a dyn Machine,
+    machine: &'a Machine,
     leases: &'a Leases,
     at: SequenceNumber,
     oldest: SequenceNumber,
@@ -369,7 +370,7 @@ impl Attempt<'_> {
             CompareTarget::Value(operand) => operand.len() + 1,
             _ => 0,
         };
-        match self.machine.get_value_start(&compare.start, Some(self.at), most) {
+        match self.machine.get_versioned(&compare.start, Some(self.at), most) {
             Ok(Lookup::Ready(found)) => return Ok(holds_for(compare, found.as_ref())),
             Ok(Lookup::Disk(read)) => {
                 let compare = compare.clone();
@@ -455,7 +456,7 @@ impl State for Attempt<'_> {
         if let Some(version) = self.recent.and_then(|recent| recent.version(key, self.at)) {
             return Ok(version);
         }
-        match self.machine.get_versioned(key, Some(self.at), false) {
+        match self.machine.get_versioned(key, Some(self.at), 0) {
             Ok(Lookup::Ready(found)) => {
                 let version = found.map(|(version, _)| version);
                 self.last_version = Some((key.to_vec(), version));
@@ -483,7 +484,7 @@ impl State for Attempt<'_> {
         };
         let known = match self.facts.values.get(key) {
             Some(known) => known.clone(),
-            None => match self.machine.get_versioned(key, Some(self.at), true) {
+            None => match self.machine.get_versioned(key, Some(self.at), usize::MAX) {
                 Ok(Lookup::Ready(found)) => value(found),
                 Ok(Lookup::Disk(read)) => {
                     let key = key.to_vec();
@@ -622,9 +623,6 @@ pub(crate) fn outside_reserved<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::machine::Files;
-    use crate::replica::machine::engine::EngineMachine;
-    use crate::replica::machine::{Background, Progress, Writer};
     use beachdb_base::batch::{BatchRef, WriteBatch};
     use beachdb_base::limits::SCAN_SLICE_STEPS;
     use beachdb_base::txn::CompareIs;
@@ -632,7 +630,7 @@ mod tests {
     use beachdb_engine::{Engine, EngineOptions};
     use beachdb_env::sim::{self, FailKind, FailOn, FailPoint, OpKind};
 
-    fn verdict(txn: &Txn, machine: &EngineMachine) -> Result<TxnVerdict, ReadFault> {
+    fn verdict(txn: &Txn, machine: &Machine) -> Result<TxnVerdict, ReadFault> {
         let mut facts = TxnFacts::default();
         loop {
             let leases = &Leases::default();
@@ -650,7 +648,7 @@ mod tests {
     }
 
     /// Applies a batch, and writes it to an sstable.
-    fn flush(machine: &mut EngineMachine, sim: &sim::SimHandles, index: u64, batch: &WriteBatch) {
+    fn flush(machine: &mut Machine, sim: &sim::SimHandles, index: u64, batch: &WriteBatch) {
         let batch = BatchRef::parse(batch.as_bytes()).unwrap();
         machine.apply(LogIndex(index), Term(1), Some(batch), &[]);
         machine.maintain(Nanos::ZERO, true);
@@ -666,7 +664,7 @@ mod tests {
         const RANGES: usize = 500;
         let (env, sim) = sim::env(1);
         let options = EngineOptions { cache_bytes: 0, ..EngineOptions::new("db") };
-        let mut machine = EngineMachine::new(Engine::open(&env, options).unwrap());
+        let mut machine = Machine::new(Engine::open(&env, options).unwrap());
         let mut batch = WriteBatch::new();
         let mut txn = Txn::default();
         for n in 0..RANGES {
@@ -707,7 +705,7 @@ mod tests {
     fn overlapping_compares_skip_known_tombstones() {
         const SLICES: usize = 10;
         let (env, _sim) = sim::env(1);
-        let mut machine = EngineMachine::new(Engine::open(&env, EngineOptions::new("db")).unwrap());
+        let mut machine = Machine::new(Engine::open(&env, EngineOptions::new("db")).unwrap());
         let key = |n: usize| format!("{n:06}").into_bytes();
         for slice in 0..SLICES {
             let mut batch = WriteBatch::new();
@@ -747,14 +745,14 @@ mod tests {
     fn txn_needs_only_the_keys_of_its_branch() {
         let (env, sim) = sim::env(1);
         let options = EngineOptions { cache_bytes: 0, ..EngineOptions::new("db") };
-        let mut machine = EngineMachine::new(Engine::open(&env, options).unwrap());
+        let mut machine = Machine::new(Engine::open(&env, options).unwrap());
         // One sstable for each key.
         for (index, key) in [(1, b"damaged"), (2, b"healthy")] {
             let mut batch = WriteBatch::new();
             batch.put(key, b"1").unwrap();
             flush(&mut machine, &sim, index, &batch);
         }
-        let tables = machine.tables();
+        let tables = machine.table_numbers();
         assert_eq!(tables.len(), 2);
         let path = format!("{:016x}.sst", tables.iter().min().unwrap());
         let on = FailOn::Matching { op: Some(OpKind::Read), path, nth: 0 };

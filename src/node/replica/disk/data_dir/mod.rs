@@ -236,7 +236,7 @@ impl LiveFiles {
     }
 
     pub fn of(core: &Core) -> Self {
-        Self { segments: core.log.segments(), tables: core.machine.tables() }
+        Self { segments: core.log.segments(), tables: core.machine.table_numbers() }
     }
 }
 

@@ -75,7 +75,7 @@ fn data_dir_renamed_before_the_first_look_is_not_called_removed() {
     let mut cluster = opened();
     rename(&cluster, "data", "other");
     cluster.driver(1).pass(1_000);
-    let reason = cluster.node(1).router.cx.replica.read_only_reason().expect("it is lost");
+    let reason = cluster.node(1).cx.replica.read_only_reason().expect("it is lost");
     assert!(reason.contains("data was renamed to other"), "{reason}");
 }
 
@@ -86,7 +86,7 @@ fn lost_data_dir_explains_a_fatal_error() {
     rename(&cluster, "data/raft", "elsewhere");
     let fatal = no_such_file(&cluster);
     let now = cluster.host(1).clock.now();
-    cluster.driver(1).node.router.cx.replica.fail(now, fatal, &mut out);
+    cluster.driver(1).node.cx.replica.fail(now, fatal, &mut out);
     assert!(out.is_empty(), "it looks first: {out:?}");
     cluster.driver(1).settle();
     assert!(put(&mut cluster).is_some_and(|error| error.message.contains("raft was renamed")));
@@ -99,7 +99,7 @@ fn fatal_error_stops_a_node_that_has_its_data_dir() {
     let mut cluster = up();
     let fatal = no_such_file(&cluster);
     let now = cluster.host(1).clock.now();
-    cluster.driver(1).node.router.cx.replica.fail(now, fatal, &mut Vec::new());
+    cluster.driver(1).node.cx.replica.fail(now, fatal, &mut Vec::new());
     cluster.driver(1).settle();
     assert!(cluster.driver(1).fatal.as_ref().is_some_and(|fatal| fatal.what == "the log"));
 }
@@ -109,7 +109,7 @@ fn fatal_error_stops_a_node_whose_disk_does_not_answer() {
     let mut cluster = up();
     let fatal = no_such_file(&cluster);
     let now = cluster.host(1).clock.now();
-    cluster.driver(1).node.router.cx.replica.fail(now, fatal, &mut Vec::new());
+    cluster.driver(1).node.cx.replica.fail(now, fatal, &mut Vec::new());
     // No job runs.
     cluster.host(1).clock.advance_to(now.plus(SUSPECT_NS));
     assert!(cluster.node(1).next_wakeup().is_some_and(|at| at <= now.plus(SUSPECT_NS)));
@@ -170,12 +170,12 @@ fn lost_data_dir_serves_reads_while_entries_are_not_applied() {
     cluster.driver(1).event(Event::EndOfTurn);
     assert!(cluster.driver(1).run_lane(Lane::Log), "they are durable");
     rename(&cluster, "data", "other");
-    let (core, _, space) = cluster.driver(1).node.router.cx.replica.parts_mut();
+    let (core, _, space) = cluster.driver(1).node.cx.replica.parts_mut();
     space.submit_check(core);
     while cluster.driver(1).run_lane(Lane::Maintenance) {}
     cluster.driver(1).settle();
     let node = cluster.node(1);
-    assert!(node.router.cx.replica.space.data_dir.lost().is_some());
+    assert!(node.cx.replica.space.data_dir.lost().is_some());
     assert!(
         node.applied() < node.raft().commit(),
         "{} of {}",
@@ -191,14 +191,14 @@ fn lost_data_dir_serves_reads_while_entries_are_not_applied() {
 fn earlier_check_does_not_end_the_doubt() {
     let mut cluster = up();
     cluster.driver(1).pass(1_000);
-    let (core, _, space) = cluster.driver(1).node.router.cx.replica.parts_mut();
+    let (core, _, space) = cluster.driver(1).node.cx.replica.parts_mut();
     space.submit_check(core);
     while cluster.driver(1).run_lane(Lane::Maintenance) {}
     rename(&cluster, "data/raft", "elsewhere");
     let fatal = no_such_file(&cluster);
     let now = cluster.host(1).clock.now();
-    cluster.driver(1).node.router.cx.replica.fail(now, fatal, &mut Vec::new());
+    cluster.driver(1).node.cx.replica.fail(now, fatal, &mut Vec::new());
     cluster.driver(1).settle();
     assert!(cluster.driver(1).fatal.is_none());
-    assert!(cluster.node(1).router.cx.replica.space.data_dir.lost().is_some());
+    assert!(cluster.node(1).cx.replica.space.data_dir.lost().is_some());
 }
