@@ -514,8 +514,7 @@ fn what_cannot_be_read_stops_no_entry_before_the_one_that_needs_it() {
     for key in [b"a", b"b"] {
         client.write(vec![(key.to_vec(), Some(b"1".to_vec()))]);
         client.settle();
-        client.driver().node.machine_mut().freeze();
-        client.settle();
+        client.driver().flush();
     }
     let files = client.disk().list(std::path::Path::new("data/engine")).unwrap();
     let tables = files.into_iter().map(|file| file.name).filter(|name| name.ends_with(".sst"));

@@ -671,7 +671,7 @@ fn random_retries_through_crashes_apply_every_write_once() {
         }
         cluster.driver(1).pass(1_000);
         let node = cluster.node(1);
-        let rows = node.machine().internal_rows().unwrap();
+        let rows = node.engine().internal_rows().unwrap();
         let mirror = Replicated::from_rows(8, &rows).unwrap();
         assert_eq!(mirror.session_stats(), node.stats(Nanos(0)).sessions);
     }

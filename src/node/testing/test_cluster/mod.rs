@@ -12,6 +12,7 @@ use crate::testing::{Links, SimCluster, newest_leader};
 use crate::{Bootstrap, Event, NodeConfig, OutgoingPulse, PeerFacts};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_engine::{Scan, ScanOptions};
 use beachdb_env::Jobs;
 use beachdb_env::sim::CrashKind;
 use beachdb_raft::{LogView, Message, Role};
@@ -355,25 +356,19 @@ impl Cluster {
         let seqs: BTreeSet<_> = self.running().iter().map(|n| self.node(*n).last_seq()).collect();
         assert_eq!(seqs.len(), 1, "sequence numbers {seqs:?}");
         let rows = |c: &Self, n: u64| {
-            use crate::SliceRange;
-            let node = c.node(n);
-            let range = SliceRange {
-                start: b"",
-                end: None,
-                limit: 100_000,
-                max_bytes: 64 << 20,
-                keys_only: false,
-                reverse: false,
-                at: node.last_seq(),
-                cached: 0,
+            let everything =
+                ScanOptions { limit: 100_000, max_bytes: 64 << 20, ..ScanOptions::default() };
+            let slice = match c.node(n).engine().scan(&everything).unwrap() {
+                Scan::Done(slice) => slice,
+                Scan::NeedsDisk(job) => job.run().unwrap(),
             };
-            node.machine().scan(&range).unwrap().wait().unwrap()
+            Vec::from_iter(slice.entries.into_iter().map(|it| (it.key, it.seq, it.value)))
         };
         let nodes = self.running();
         let first = rows(self, nodes[0]);
         for node in &nodes[1..] {
             let other = rows(self, *node);
-            assert!(first.entries == other.entries, "nodes {} and {node} differ", nodes[0]);
+            assert!(first == other, "nodes {} and {node} differ", nodes[0]);
         }
         for number in nodes {
             let node = self.node(number);
