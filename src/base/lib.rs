@@ -25,6 +25,7 @@
 //! - [`recorder`]: the flight recorder, which always keeps the last events. [`dump`]: its file
 //!   format.
 //! - [`breakdown`]: where the time of one request went.
+//! - [`raft_message`]: the entries of the log, and the messages between replicas.
 //! - [`region`]: ranges of keys with a Raft group each, and the map from keys to them.
 //! - `text_reader`: decodes text files.
 //! - [`txn`]: transactions, whose compares select the operations that are executed.
@@ -72,6 +73,8 @@ mod nearest;
 pub mod new_history;
 pub mod planted;
 pub mod query;
+#[cfg(feature = "full")]
+pub mod raft_message;
 mod reader;
 pub mod recorder;
 pub mod region;

@@ -96,7 +96,6 @@ mod tests;
 mod trace_tests;
 
 pub use cluster::maintenance::{CheckpointStatus, VerifyStatus};
-pub use cluster::wire;
 pub use cluster::{comparison::ReplicasStatus, rivals::RivalStatus};
 pub use config::{Bootstrap, Logins, NodeConfig, Tuning};
 pub use directory::backup::BackupFile;

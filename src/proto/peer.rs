@@ -21,8 +21,8 @@
 //! - The decoder never panics, and accepts exactly one encoding of each message. It checks each
 //!   count against the input's length before it reserves memory.
 //!
-//! What it does not do: judge whether a message makes sense. That is `raft::Message::check`, which
-//! raft calls itself: this module does not know raft.
+//! What it does not do: judge whether a message makes sense. Raft does that, with
+//! [`Message::check`](beachdb_base::raft_message::Message::check).
 
 mod decode;
 mod encode;
@@ -31,6 +31,8 @@ pub(crate) mod pulse;
 mod report;
 pub(crate) mod survey;
 
+#[cfg(test)]
+mod message_tests;
 #[cfg(test)]
 mod tests;
 
@@ -41,8 +43,8 @@ pub use report::ReportFrame;
 use super::body::BodyError;
 use super::error::{Effect, ErrorCode, ErrorReply};
 use super::{PROTOCOL_VERSION, REPLY_BIT};
-use beachdb_base::{ClusterUid, LogIndex, Membership, MembershipError, NodeId, ReplicaId, Term};
-use bytes::Bytes;
+use beachdb_base::raft_message::Body;
+use beachdb_base::{ClusterUid, Membership, MembershipError, NodeId, ReplicaId, Term};
 
 /// The version of this protocol that this code speaks, and the oldest one.
 pub const PEER_PROTOCOL_VERSION: u8 = 1;
@@ -81,27 +83,27 @@ opcodes! {
     PeerOpcode {
         /// The first frame from the node that opened the connection.
         Hello = 0x40 "HELLO";
-        /// See [`PeerMessage::PreVote`].
+        /// See [`Body::PreVote`].
         PreVote = 0x41 "PRE_VOTE";
-        /// See [`PeerMessage::PreVoteReply`].
+        /// See [`Body::PreVoteReply`].
         PreVoteReply = 0x42 "PRE_VOTE_REPLY";
-        /// See [`PeerMessage::Vote`].
+        /// See [`Body::Vote`].
         Vote = 0x43 "VOTE";
-        /// See [`PeerMessage::VoteReply`].
+        /// See [`Body::VoteReply`].
         VoteReply = 0x44 "VOTE_REPLY";
-        /// See [`PeerMessage::Append`].
+        /// See [`Body::Append`].
         Append = 0x45 "APPEND";
-        /// See [`PeerMessage::AppendReply`].
+        /// See [`Body::AppendReply`].
         AppendReply = 0x46 "APPEND_REPLY";
-        /// See [`PeerMessage::ReadIndex`].
+        /// See [`Body::ReadIndex`].
         ReadIndex = 0x47 "READ_INDEX";
-        /// See [`PeerMessage::ReadIndexReply`].
+        /// See [`Body::ReadIndexReply`].
         ReadIndexReply = 0x48 "READ_INDEX_REPLY";
-        /// See [`PeerMessage::Snapshot`].
+        /// See [`Body::Snapshot`].
         Snapshot = 0x49 "SNAPSHOT";
-        /// See [`PeerMessage::SnapshotReply`].
+        /// See [`Body::SnapshotReply`].
         SnapshotReply = 0x4a "SNAPSHOT_REPLY";
-        /// See [`PeerMessage::TransferNow`].
+        /// See [`Body::TransferNow`].
         TransferNow = 0x4b "TRANSFER_NOW";
         /// See [`PeerFrame::Begin`].
         Begin = 0x4c "BEGIN";
@@ -109,9 +111,9 @@ opcodes! {
         Ping = 0x4d "PING";
         /// See [`PeerFrame::Cluster`].
         Cluster = 0x4e "CLUSTER";
-        /// See [`PeerMessage::Propose`].
+        /// See [`Body::Propose`].
         Propose = 0x4f "PROPOSE";
-        /// See [`PeerMessage::ProposeReply`].
+        /// See [`Body::ProposeReply`].
         ProposeReply = 0x50 "PROPOSE_REPLY";
     }
 }
@@ -131,6 +133,24 @@ impl PeerOpcode {
         let opcode = Self::from_u8(byte & !REPLY_BIT)?;
         let reply = byte & REPLY_BIT != 0;
         (!reply || matches!(opcode, Self::Hello | Self::Ping)).then_some((opcode, reply))
+    }
+
+    const fn of_message(body: &Body) -> Self {
+        match body {
+            Body::PreVote { .. } => Self::PreVote,
+            Body::PreVoteReply { .. } => Self::PreVoteReply,
+            Body::Vote { .. } => Self::Vote,
+            Body::VoteReply { .. } => Self::VoteReply,
+            Body::Append(_) => Self::Append,
+            Body::AppendReply(_) => Self::AppendReply,
+            Body::ReadIndex { .. } => Self::ReadIndex,
+            Body::ReadIndexReply { .. } => Self::ReadIndexReply,
+            Body::Snapshot(_) => Self::Snapshot,
+            Body::SnapshotReply(_) => Self::SnapshotReply,
+            Body::TransferNow => Self::TransferNow,
+            Body::Propose(_) => Self::Propose,
+            Body::ProposeReply(_) => Self::ProposeReply,
+        }
     }
 
     /// The name of a frame with it.
@@ -156,7 +176,7 @@ impl PeerOpcode {
 pub enum Lane {
     /// Everything but pieces of snapshots.
     Raft = 1,
-    /// [`PeerMessage::Snapshot`] only.
+    /// [`Body::Snapshot`] only.
     Bulk = 2,
 }
 
@@ -286,7 +306,7 @@ pub enum PeerFrame {
     /// joined since HELLO.
     Cluster(ClusterUid),
     /// A message of raft, with its term.
-    Raft(Term, PeerMessage),
+    Raft(Term, Body),
 }
 
 impl PeerFrame {
@@ -301,237 +321,7 @@ impl PeerFrame {
             Self::Pong(_) => PeerOpcode::Ping.byte() | REPLY_BIT,
             Self::Begin(..) => PeerOpcode::Begin.byte(),
             Self::Cluster(_) => PeerOpcode::Cluster.byte(),
-            Self::Raft(_, message) => message.opcode().byte(),
-        }
-    }
-}
-
-/// An entry of the log, as APPEND carries it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WireEntry {
-    /// Its index.
-    pub index: LogIndex,
-    /// Its term.
-    pub term: Term,
-    /// Its batch, as the leader's client sent it.
-    pub payload: Bytes,
-}
-
-/// The description of a snapshot, sent with its first piece.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WireSnapshotMeta {
-    /// The last entry in it.
-    pub index: LogIndex,
-    /// Its term.
-    pub term: Term,
-    /// The membership in force there, and the entry that set it.
-    pub membership: (LogIndex, Membership),
-    /// The total length of the stream that is sent in chunks.
-    pub bytes: u64,
-    /// The description of its files (`proto-spec/snapshot.md`).
-    pub body: Bytes,
-}
-
-/// The result of an APPEND.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AppendAnswer {
-    /// The logs are equal up to here, durably.
-    Accepted {
-        /// The last index verified.
-        matched: LogIndex,
-    },
-    /// The entry before the first one is not there.
-    Rejected {
-        /// Its index.
-        prev: LogIndex,
-        /// The term of the entry that is there instead, and the first index of that term; term 0:
-        /// the log ends before it, and the index is the one after its last entry.
-        conflict: (Term, LogIndex),
-    },
-}
-
-/// How far the receiver of a snapshot is.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SnapshotAnswer {
-    /// Go on from here.
-    Next {
-        /// The offset in the stream.
-        offset: u64,
-    },
-    /// It is installed, or was not needed.
-    Installed {
-        /// The receiver's log and state have reached at least this index.
-        index: LogIndex,
-    },
-    /// Not now.
-    Refused {
-        /// Why, for people; at most
-        /// `MAX_ERROR_MESSAGE_BYTES` go on the wire.
-        reason: String,
-    },
-}
-
-/// A batch of a PROPOSE that the leader has refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct WireRefusal {
-    /// Which batch, counted from 0.
-    pub batch: u32,
-    /// The status of the error for the client; not 0.
-    pub status: u32,
-    /// When the client may retry.
-    pub retry_after_ms: u32,
-    /// At most `MAX_ERROR_MESSAGE_BYTES` go on the wire.
-    pub message: String,
-}
-
-/// A Raft message. `raft::message` documents the meaning of each.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum PeerMessage {
-    /// Would you vote for me in this term?
-    PreVote {
-        /// The end of the sender's log.
-        last: (LogIndex, Term),
-    },
-    /// Whether it would.
-    PreVoteReply {
-        /// Yes.
-        granted: bool,
-    },
-    /// Vote for me.
-    Vote {
-        /// The end of the sender's log.
-        last: (LogIndex, Term),
-        /// The leader asked for this election.
-        transfer: bool,
-    },
-    /// Grants or refuses a vote.
-    VoteReply {
-        /// Yes.
-        granted: bool,
-    },
-    /// The entries that follow `prev`. An append without entries is a heartbeat.
-    Append {
-        /// The replication session.
-        session: u64,
-        /// The confirmation round.
-        round: u64,
-        /// The entry before the first one.
-        prev: (LogIndex, Term),
-        /// The leader's commit index.
-        commit: LogIndex,
-        /// The entries.
-        entries: Vec<WireEntry>,
-    },
-    /// The result of an APPEND.
-    AppendReply {
-        /// The append's.
-        session: u64,
-        /// The append's.
-        round: u64,
-        /// How much the sender wants writes slowed down, from 0, not at all, to 255. It is sent
-        /// only to peers that announce support for it in HELLO.
-        pressure: u8,
-        /// Whether it fitted.
-        answer: AppendAnswer,
-    },
-    /// At which index may I answer reads?
-    ReadIndex {
-        /// The sender's id for this request.
-        read: u64,
-    },
-    /// The answer.
-    ReadIndexReply {
-        /// The question's.
-        read: u64,
-        /// The index that must be applied first; `None`: ask another node.
-        index: Option<LogIndex>,
-    },
-    /// A piece of a snapshot.
-    Snapshot {
-        /// The replication session.
-        session: u64,
-        /// The leader's id for the transfer.
-        transfer: u64,
-        /// With the first piece.
-        meta: Option<Box<WireSnapshotMeta>>,
-        /// The offset of the piece in the stream.
-        offset: u64,
-        /// Its bytes.
-        data: Bytes,
-        /// CRC32C of `data`; the receiver checks it when it writes.
-        crc: u32,
-    },
-    /// How far the receiver of a snapshot is.
-    SnapshotReply {
-        /// The piece's.
-        session: u64,
-        /// The piece's.
-        transfer: u64,
-        /// How far.
-        answer: SnapshotAnswer,
-    },
-    /// Campaign at once.
-    TransferNow,
-    /// Asks the leader to append the writes of the sender's clients.
-    Propose {
-        /// Identifies the sender's current run, which lasts until it restarts.
-        run: u64,
-        /// Ascends within a run; 0: no reply is wanted.
-        number: u64,
-        /// The last entry that the sender has applied.
-        applied: LogIndex,
-        /// Whether the sender requires its clients to log in.
-        requires_login: bool,
-        /// At most [`MAX_PROPOSED_BATCHES`]. An empty list asks for the outcome of the proposal
-        /// with this number.
-        batches: Vec<Bytes>,
-    },
-    /// The result of a PROPOSE.
-    ProposeReply {
-        /// The proposal's.
-        run: u64,
-        /// The proposal's.
-        number: u64,
-        /// The index of the first appended batch; 0: none.
-        first: LogIndex,
-        /// The entry that must be applied before the next proposal.
-        wait_for: LogIndex,
-        /// The time to wait before the next proposal.
-        pause_ms: u32,
-        /// The number of batches that were appended or refused.
-        decided: u32,
-        /// At most [`MAX_REFUSALS`], in ascending order of their batches.
-        refusals: Vec<WireRefusal>,
-    },
-}
-
-impl PeerMessage {
-    /// Its opcode.
-    #[must_use]
-    pub const fn opcode(&self) -> PeerOpcode {
-        match self {
-            Self::PreVote { .. } => PeerOpcode::PreVote,
-            Self::PreVoteReply { .. } => PeerOpcode::PreVoteReply,
-            Self::Vote { .. } => PeerOpcode::Vote,
-            Self::VoteReply { .. } => PeerOpcode::VoteReply,
-            Self::Append { .. } => PeerOpcode::Append,
-            Self::AppendReply { .. } => PeerOpcode::AppendReply,
-            Self::ReadIndex { .. } => PeerOpcode::ReadIndex,
-            Self::ReadIndexReply { .. } => PeerOpcode::ReadIndexReply,
-            Self::Snapshot { .. } => PeerOpcode::Snapshot,
-            Self::SnapshotReply { .. } => PeerOpcode::SnapshotReply,
-            Self::TransferNow => PeerOpcode::TransferNow,
-            Self::Propose { .. } => PeerOpcode::Propose,
-            Self::ProposeReply { .. } => PeerOpcode::ProposeReply,
-        }
-    }
-
-    /// The connection it belongs on.
-    #[must_use]
-    pub const fn lane(&self) -> Lane {
-        match self {
-            Self::Snapshot { .. } => Lane::Bulk,
-            _ => Lane::Raft,
+            Self::Raft(_, message) => PeerOpcode::of_message(message).byte(),
         }
     }
 }

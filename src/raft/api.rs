@@ -2,7 +2,7 @@
 
 use super::message::{Message, SnapshotChunk, SnapshotReply};
 use super::trace::Trace;
-use super::{Entry, HardState, IoId, Persist};
+use super::{Entry, HardState, IoId, Persist, ReadId};
 use beachdb_base::{LogIndex, Member, Membership, NodeId, ReplicaId, Term};
 use bytes::Bytes;
 
@@ -82,11 +82,6 @@ impl Role {
         }
     }
 }
-
-/// The driver's name for a read (one id may stand for all reads of a turn). Unique within a run of
-/// the process.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, serde::Serialize)]
-pub struct ReadId(pub u64);
 
 /// A change of the membership; one at a time.
 #[derive(Clone, PartialEq, Eq, Debug)]

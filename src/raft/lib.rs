@@ -191,7 +191,6 @@ mod election;
 mod failover;
 mod log;
 mod membership;
-pub mod message;
 mod persisting;
 mod progress;
 mod quorum;
@@ -210,13 +209,14 @@ mod types;
 mod cluster_tests;
 
 pub use self::core::Raft;
-pub use api::{Action, Change, Config, Event, Parameters, ProposeError, ReadId, Role, Start};
+pub use api::{Action, Change, Config, Event, Parameters, ProposeError, Role, Start};
 /// Ids, times, and memberships, which calls of this crate take.
 pub use beachdb_base as base;
+pub use beachdb_base::raft_message as message;
 pub use log::take_entries;
 pub use log::{DurableGroup, LogOutcome, LogStats, LogStore, LogView, MemLog, ReadEntries};
-pub use message::Message;
+pub use message::{Entry, Message, ReadId};
 pub use progress::ProgressState;
 pub use status::{FollowerStatus, RaftStatus};
 pub use trace::{Brief, Trace};
-pub use types::{Entry, HardState, IoId, Persist};
+pub use types::{HardState, IoId, Persist};

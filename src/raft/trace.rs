@@ -162,15 +162,15 @@ impl Trace {
     }
 
     pub(super) fn sent(message: &Message, after: Option<IoId>) -> Self {
-        Self::Sent { message: message.brief(), after: after.map(|io| io.0) }
+        Self::Sent { message: Brief::of(message), after: after.map(|io| io.0) }
     }
 
     pub(super) fn received(message: &Message) -> Self {
-        Self::Received { message: message.brief() }
+        Self::Received { message: Brief::of(message) }
     }
 
     pub(super) fn dropped(message: &Message, why: &'static str) -> Self {
-        Self::Dropped { message: message.brief(), why }
+        Self::Dropped { message: Brief::of(message), why }
     }
 
     pub(super) fn progress(follower: ReplicaId, progress: &Progress, why: &'static str) -> Self {
@@ -185,26 +185,22 @@ impl Trace {
     }
 }
 
-impl Message {
-    /// The message in short.
-    #[must_use]
-    pub fn brief(&self) -> Brief {
-        let (kind, text) = self.body.brief();
-        Brief { from: self.from, to: self.to, term: self.term, kind, text }
+impl Brief {
+    fn of(message: &Message) -> Self {
+        let (kind, text) = Self::kind_and_text(&message.body);
+        Self { from: message.from, to: message.to, term: message.term, kind, text }
     }
-}
 
-impl Body {
-    fn brief(&self) -> (&'static str, String) {
+    fn kind_and_text(body: &Body) -> (&'static str, String) {
         let yes_no = |granted| if granted { "yes".into() } else { "no".to_string() };
-        match self {
-            Self::PreVote { last: (index, term) } => ("pre-vote", format!("last={index}@{term}")),
-            Self::PreVoteReply { granted } => ("pre-vote-reply", yes_no(*granted)),
-            Self::Vote { last: (index, term), transfer } => {
+        match body {
+            Body::PreVote { last: (index, term) } => ("pre-vote", format!("last={index}@{term}")),
+            Body::PreVoteReply { granted } => ("pre-vote-reply", yes_no(*granted)),
+            Body::Vote { last: (index, term), transfer } => {
                 ("vote", format!("last={index}@{term}{}", if *transfer { " transfer" } else { "" }))
             }
-            Self::VoteReply { granted } => ("vote-reply", yes_no(*granted)),
-            Self::Append(append) => {
+            Body::VoteReply { granted } => ("vote-reply", yes_no(*granted)),
+            Body::Append(append) => {
                 let (prev, prev_term) = append.prev;
                 let entries = match (append.entries.first(), append.entries.last()) {
                     (Some(first), Some(last)) => {
@@ -219,7 +215,7 @@ impl Body {
                     format!("prev={prev}@{prev_term}{entries} commit={commit} round={round}"),
                 )
             }
-            Self::AppendReply(reply) => {
+            Body::AppendReply(reply) => {
                 let round = reply.round;
                 let text = match reply.outcome {
                     AppendOutcome::Accepted { matched } => format!("match={matched} round={round}"),
@@ -232,19 +228,19 @@ impl Body {
                 };
                 ("append-reply", text)
             }
-            Self::ReadIndex { .. } => ("read-index", String::new()),
-            Self::ReadIndexReply { index: Some(index), .. } => {
+            Body::ReadIndex { .. } => ("read-index", String::new()),
+            Body::ReadIndexReply { index: Some(index), .. } => {
                 ("read-index-reply", format!("index={index}"))
             }
-            Self::ReadIndexReply { index: None, .. } => ("read-index-reply", "none".into()),
-            Self::Snapshot(chunk) => {
+            Body::ReadIndexReply { index: None, .. } => ("read-index-reply", "none".into()),
+            Body::Snapshot(chunk) => {
                 let meta = chunk.meta.as_ref().map(|m| format!("{}@{} ", m.index, m.term));
                 let offset = chunk.offset;
                 let bytes = chunk.data.len();
                 let text = format!("{}offset={offset} bytes={bytes}", meta.unwrap_or_default());
                 ("snapshot", text)
             }
-            Self::SnapshotReply(reply) => {
+            Body::SnapshotReply(reply) => {
                 let text = match &reply.outcome {
                     SnapshotOutcome::Next { offset } => format!("next={offset}"),
                     SnapshotOutcome::Installed { index } => format!("installed={index}"),
@@ -252,12 +248,12 @@ impl Body {
                 };
                 ("snapshot-reply", text)
             }
-            Self::TransferNow => ("transfer-now", String::new()),
-            Self::Propose(proposal) => (
+            Body::TransferNow => ("transfer-now", String::new()),
+            Body::Propose(proposal) => (
                 "propose",
                 format!("number={} batches={}", proposal.number, proposal.batches.len()),
             ),
-            Self::ProposeReply(reply) => {
+            Body::ProposeReply(reply) => {
                 ("propose-reply", format!("number={} first={}", reply.number, reply.first))
             }
         }

@@ -1,21 +1,8 @@
-//! The basic types of the algorithm: entries, hard state, and what must be persisted together.
+//! The basic types of the algorithm: the hard state, and what must be persisted together.
 
+use beachdb_base::raft_message::Entry;
 use beachdb_base::{LogIndex, ReplicaId, Term};
-use bytes::Bytes;
 use std::fmt;
-
-/// One entry of the replicated log. The payload is the bytes of a
-/// [`WriteBatch`](beachdb_base::batch::WriteBatch), exactly as the client's frame carried them;
-/// raft never looks inside.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
-    /// Its position; the first entry of a log has index 1.
-    pub index: LogIndex,
-    /// The term of the leader that appended it.
-    pub term: Term,
-    /// The batch.
-    pub payload: Bytes,
-}
 
 /// What a node must remember about elections across restarts. It is persisted in the same stream
 /// and by the same sync as entries, and before any message that depends on it leaves (pitfall 2).

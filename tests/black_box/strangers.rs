@@ -2,12 +2,11 @@
 //! the members' places nor the memory, and are not all dialed. And nodes that say one thing and
 //! then another.
 
+use beachdb_base::raft_message::Body;
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
 use beachdb_proto::ErrorCode;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::peer::{
-    self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage, PeerWelcome,
-};
+use beachdb_proto::peer::{self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerWelcome};
 use beachdb_proto::request::AdminRequest;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -232,7 +231,7 @@ fn whoever_comes_to_belong_to_another_cluster_is_not_heard_any_more() {
     let Some(PeerFrame::Welcome(welcome)) = answer else { panic!("{answer:?}") };
     assert_eq!(welcome.cluster_uid.to_string(), node.field("cluster_uid"));
     // It belongs to nobody, and has nothing to say yet.
-    let vote = PeerMessage::PreVote { last: (LogIndex(9), Term(9)) };
+    let vote = Body::PreVote { last: (LogIndex(9), Term(9)) };
     say(&mut socket, &PeerFrame::Raft(Term(9), vote));
     wait_until("it is dropped", || dropped() == 1);
     say(&mut socket, &PeerFrame::Cluster(ClusterUid(0xbad)));
@@ -247,7 +246,7 @@ fn whoever_comes_to_belong_to_another_cluster_is_not_heard_any_more() {
     say(&mut socket, &PeerFrame::Cluster(welcome.cluster_uid));
     let received = || node.status().map_or(0, |s| s["peers"]["received"].as_u64().unwrap_or(0));
     let before = received();
-    let vote = PeerMessage::PreVote { last: (LogIndex(0), Term(0)) };
+    let vote = Body::PreVote { last: (LogIndex(0), Term(0)) };
     say(&mut socket, &PeerFrame::Raft(Term(1), vote));
     wait_until("it is taken", || received() > before);
     assert_eq!(dropped(), 1);

@@ -28,6 +28,7 @@ use beachdb_base::lease;
 use beachdb_base::limits::{
     MAX_FRAME_BYTES, MAX_HTTP_REQUEST_BYTES, MAX_INLINE_BYTES, MAX_SESSIONS,
 };
+use beachdb_base::raft_message::Message;
 use beachdb_base::{Membership, NodeId, ReplicaId, SequenceNumber, checksum};
 use beachdb_engine::checkpoint::Description;
 use beachdb_engine::edit::{State, VersionEdit};
@@ -35,7 +36,7 @@ use beachdb_engine::manifest;
 use beachdb_engine::snapshot::SnapshotBody;
 use beachdb_env::sim::SimDisk;
 use beachdb_env::{Disk, File, IoResult};
-use beachdb_node::{Identity, Replicated, wire};
+use beachdb_node::{Identity, Replicated};
 use beachdb_proto::explain::{batch_json, explain, explain_batch, frame_json, peer_frame_json};
 use beachdb_proto::frame::{
     self, CrcPolicy, Decoded, FLAG_EXPLAIN, FLAG_STALE, FrameHeader, HEADER_BYTES,
@@ -220,8 +221,7 @@ fn explain_frame(data: &[u8]) {
     drop(explain(if is_frame { data } else { &data[..data.len().min(HEADER_BYTES)] }));
 }
 
-/// `proto::peer` and `node::wire`: what decodes has one spelling, and raft's messages come back
-/// from raft's own form.
+/// `proto::peer`: what decodes has one spelling, and Raft's check of a message does not panic.
 pub fn peer_frame(data: &[u8]) {
     for data in both(data, &with_good_frame_sum(data)) {
         explain_frame(data);
@@ -244,13 +244,12 @@ pub fn peer_frame(data: &[u8]) {
         let mut again = Vec::new();
         peer::encode(&decoded, &mut again).expect("a decoded frame fits in one");
         assert_eq!(again, data[..consumed], "one spelling of {decoded:?}");
-        if let PeerFrame::Raft(term, message) = decoded.clone() {
+        if let PeerFrame::Raft(term, body) = decoded {
             let replica = |node| ReplicaId { node: NodeId(node), incarnation: node };
-            let message = wire::from_wire(replica(1), replica(2), term, message);
+            let message = Message { from: replica(1), to: replica(2), term, body };
             if let Err(problem) = message.check() {
                 assert!(!problem.is_empty());
             }
-            assert_eq!(wire::to_wire(&message), decoded, "{message:?}");
         }
     }
 }

@@ -1,9 +1,10 @@
 //! A cluster of real processes: it forms, elects, replicates, fails over, and refuses whom it
 //! should.
 
+use beachdb_base::raft_message::Body;
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::peer::{self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage};
+use beachdb_proto::peer::{self, Lane, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello};
 use beachdb_proto::request::AdminRequest;
 use beachdb_proto::{ErrorCode, Request, Response};
 use std::fs;
@@ -528,7 +529,7 @@ fn a_stranger_that_says_anything_changes_nothing() {
     let peer = cluster.node(target).peer;
     let before = cluster.node(target).field("term");
     let hello = PeerHello { wanted: NodeId(target), ..hello() };
-    let vote = PeerMessage::PreVote { last: (LogIndex(1 << 40), Term(1 << 40)) };
+    let vote = Body::PreVote { last: (LogIndex(1 << 40), Term(1 << 40)) };
     let mut socket = TcpStream::connect(peer).expect("the peer port accepts");
     let mut bytes = Vec::new();
     peer::encode(&PeerFrame::Hello(hello), &mut bytes).expect("it fits");

@@ -3,18 +3,20 @@
 use super::{
     blocks, check_frames_of_pages, hex_of, membership, put_batch, run_vectors, spec, vectors,
 };
+use beachdb_base::raft_message::{
+    Append, AppendOutcome, AppendReply, Body, Entry, Proposal, ProposalReply, ReadId, Refusal,
+    SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply,
+};
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term, checksum};
 use beachdb_proto::explain::{explain, peer_frame_json};
 use beachdb_proto::frame::{CrcPolicy, Decoded, decode};
-use beachdb_proto::peer::{
-    self, AppendAnswer, Lane, PeerFrame, PeerHello, PeerMessage, PeerOpcode, PeerPong, PeerWelcome,
-    SnapshotAnswer, WireEntry, WireRefusal, WireSnapshotMeta,
-};
+use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello, PeerOpcode, PeerPong, PeerWelcome};
 use beachdb_proto::text::to_hex;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, REPLY_BIT};
 use bytes::Bytes;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Every frame of the page, by name.
 fn frames() -> Vec<(&'static str, PeerFrame)> {
@@ -53,66 +55,63 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
     let raft = |message| PeerFrame::Raft(Term(3), message);
     let last = (LogIndex(41), Term(2));
     let heartbeat = |entries| {
-        raft(PeerMessage::Append {
+        raft(Body::Append(Append {
             session: 5,
             round: 17,
             prev: last,
             commit: LogIndex(40),
             entries,
-        })
+        }))
     };
-    let entry = |index, payload: Vec<u8>| WireEntry {
+    let entry = |index, payload: Vec<u8>| Entry {
         index: LogIndex(index),
         term: Term(3),
         payload: payload.into(),
     };
     let no_op = beachdb_base::batch::WriteBatch::no_op();
     let entries = vec![entry(42, no_op.into_bytes()), entry(43, put_batch().into_bytes())];
-    let append_reply = |pressure, answer| {
-        raft(PeerMessage::AppendReply { session: 5, round: 17, pressure, answer })
+    let append_reply = |pressure, outcome| {
+        raft(Body::AppendReply(AppendReply { session: 5, round: 17, pressure, outcome }))
     };
-    let conflict = AppendAnswer::Rejected { prev: LogIndex(41), conflict: (Term(1), LogIndex(38)) };
-    let meta = WireSnapshotMeta {
+    let conflict =
+        AppendOutcome::Rejected { prev: LogIndex(41), conflict: (Some(Term(1)), LogIndex(38)) };
+    let meta = SnapshotMeta {
         index: LogIndex(40),
         term: Term(2),
         membership: (LogIndex(7), membership()),
         bytes: 11,
         body: Bytes::from_static(b"files"),
     };
-    let piece = |meta: Option<WireSnapshotMeta>, offset, data: &'static [u8]| {
-        raft(PeerMessage::Snapshot {
+    let piece = |meta: Option<SnapshotMeta>, offset, data: &'static [u8]| {
+        raft(Body::Snapshot(SnapshotChunk {
             session: 6,
             transfer: 2,
-            meta: meta.map(Box::new),
+            meta: meta.map(Arc::new),
             offset,
             data: Bytes::from_static(data),
             crc: checksum::crc32c(data),
-        })
+        }))
     };
     let snapshot_reply =
-        |answer| raft(PeerMessage::SnapshotReply { session: 6, transfer: 2, answer });
-    let no_room = SnapshotAnswer::Refused { reason: "12 MiB needed, 3 MiB free".into() };
-    let answered = PeerMessage::ReadIndexReply { read: 9, index: Some(LogIndex(43)) };
+        |outcome| raft(Body::SnapshotReply(SnapshotReply { session: 6, transfer: 2, outcome }));
+    let no_room = SnapshotOutcome::Refused { reason: "12 MiB needed, 3 MiB free".into() };
+    let answered = Body::ReadIndexReply { read: ReadId(9), index: Some(LogIndex(43)) };
     let (run, number) = (0x7c15_9e37_79b9_7f4a, 12);
     let propose = |batches| {
-        raft(PeerMessage::Propose {
+        raft(Body::Propose(Proposal {
             run,
             number,
             applied: LogIndex(42),
             requires_login: false,
             batches,
-        })
+        }))
     };
     let message = "the disk is full".to_owned();
-    let refusal = WireRefusal {
-        batch: 1,
-        status: ErrorCode::NoSpace.status(),
-        retry_after_ms: 1_000,
-        message,
-    };
+    let refusal =
+        Refusal { batch: 1, status: ErrorCode::NoSpace.status(), retry_after_ms: 1_000, message };
     let propose_reply = |decided, refusals| {
         let (first, wait_for) = (LogIndex(43), LogIndex::ZERO);
-        raft(PeerMessage::ProposeReply {
+        raft(Body::ProposeReply(ProposalReply {
             run,
             number,
             first,
@@ -120,7 +119,7 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
             pause_ms: 0,
             decided,
             refusals,
-        })
+        }))
     };
     vec![
         ("peer-hello", PeerFrame::Hello(hello)),
@@ -128,25 +127,25 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
         ("peer-refused", PeerFrame::Refused(refused)),
         ("peer-ping", PeerFrame::Ping),
         ("peer-pong", PeerFrame::Pong(PeerPong { blank: false, known: 0xab, cluster_uid: uid })),
-        ("peer-pre-vote", raft(PeerMessage::PreVote { last })),
-        ("peer-pre-vote-reply", raft(PeerMessage::PreVoteReply { granted: true })),
-        ("peer-vote", raft(PeerMessage::Vote { last, transfer: false })),
-        ("peer-vote-reply", raft(PeerMessage::VoteReply { granted: false })),
+        ("peer-pre-vote", raft(Body::PreVote { last })),
+        ("peer-pre-vote-reply", raft(Body::PreVoteReply { granted: true })),
+        ("peer-vote", raft(Body::Vote { last, transfer: false })),
+        ("peer-vote-reply", raft(Body::VoteReply { granted: false })),
         ("peer-append", heartbeat(entries)),
         ("peer-heartbeat", heartbeat(vec![])),
-        ("peer-append-reply", append_reply(51, AppendAnswer::Accepted { matched: LogIndex(43) })),
+        ("peer-append-reply", append_reply(51, AppendOutcome::Accepted { matched: LogIndex(43) })),
         ("peer-append-reply-rejected", append_reply(0, conflict)),
-        ("peer-read-index", raft(PeerMessage::ReadIndex { read: 9 })),
+        ("peer-read-index", raft(Body::ReadIndex { read: ReadId(9) })),
         ("peer-read-index-reply", raft(answered)),
         ("peer-snapshot-first", piece(Some(meta), 0, b"beach ")),
         ("peer-snapshot", piece(None, 6, b"sand\n")),
-        ("peer-snapshot-reply", snapshot_reply(SnapshotAnswer::Next { offset: 6 })),
+        ("peer-snapshot-reply", snapshot_reply(SnapshotOutcome::Next { offset: 6 })),
         (
             "peer-snapshot-reply-installed",
-            snapshot_reply(SnapshotAnswer::Installed { index: LogIndex(40) }),
+            snapshot_reply(SnapshotOutcome::Installed { index: LogIndex(40) }),
         ),
         ("peer-snapshot-reply-refused", snapshot_reply(no_room)),
-        ("peer-transfer-now", raft(PeerMessage::TransferNow)),
+        ("peer-transfer-now", raft(Body::TransferNow)),
         ("peer-propose", propose(vec![put_batch().into_bytes().into()])),
         ("peer-propose-question", propose(vec![])),
         ("peer-propose-reply", propose_reply(1, vec![])),

@@ -57,7 +57,6 @@ pub mod state_record;
 pub mod survey;
 pub mod tokens;
 pub mod transfers;
-pub mod wire;
 
 features! {
     /// The features that serve operators and other nodes. They may use [`Requests`] to propose.

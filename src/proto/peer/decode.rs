@@ -2,10 +2,10 @@
 //! and memberships.
 
 use super::{
-    APPEND_BYTES, AppendAnswer, ENTRY_BYTES, FLAG_BLANK, HELLO_BYTES, Lane, MAX_PEER_TEXT_BYTES,
+    APPEND_BYTES, ENTRY_BYTES, FLAG_BLANK, HELLO_BYTES, Lane, MAX_PEER_TEXT_BYTES,
     MAX_PROPOSED_BATCHES, MAX_REFUSALS, META_BYTES, PONG_BYTES, PROPOSE_BYTES, PROPOSE_REPLY_BYTES,
-    PeerError, PeerFrame, PeerHello, PeerMessage, PeerOpcode, PeerPong, PeerWelcome, REFUSAL_BYTES,
-    SNAPSHOT_BYTES, SnapshotAnswer, WireEntry, WireRefusal, WireSnapshotMeta,
+    PeerError, PeerFrame, PeerHello, PeerOpcode, PeerPong, PeerWelcome, REFUSAL_BYTES,
+    SNAPSHOT_BYTES,
 };
 use crate::body::{BodyError, Reader, padding};
 use crate::error::MAX_ERROR_MESSAGE_BYTES;
@@ -15,10 +15,15 @@ use crate::{CONNECTION_OPCODE, Opcode, REPLY_BIT, Response};
 use beachdb_base::limits::{
     MAX_APPEND_ENTRIES, MAX_BATCH_BYTES, MAX_MEMBERSHIP_BYTES, MAX_SNAPSHOT_BODY_BYTES,
 };
+use beachdb_base::raft_message::{
+    Append, AppendOutcome, AppendReply, Body, Entry, Proposal, ProposalReply, ReadId, Refusal,
+    SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply,
+};
 use beachdb_base::{
     ClusterUid, LogIndex, Membership, MembershipError, NodeId, ReplicaId, Term, membership,
 };
 use bytes::{Buf, Bytes};
+use std::sync::Arc;
 
 /// Decodes one whole frame, which [`frame::decode`](crate::frame::decode) has found at the front of
 /// the input and whose checksum it has checked. Slices `frame`: as long as a payload lives, so does
@@ -252,25 +257,25 @@ fn decode_body(
         }
         PeerOpcode::PreVote => {
             r.len_is(16, "16")?;
-            PeerMessage::PreVote { last: last() }
+            Body::PreVote { last: last() }
         }
         PeerOpcode::Vote => {
             r.len_is(24, "24")?;
-            PeerMessage::Vote { last: last(), transfer: flag_row(r, 16, "transfer")? }
+            Body::Vote { last: last(), transfer: flag_row(r, 16, "transfer")? }
         }
         PeerOpcode::PreVoteReply => {
             r.len_is(8, "8")?;
-            PeerMessage::PreVoteReply { granted: flag_row(r, 0, "granted")? }
+            Body::PreVoteReply { granted: flag_row(r, 0, "granted")? }
         }
         PeerOpcode::VoteReply => {
             r.len_is(8, "8")?;
-            PeerMessage::VoteReply { granted: flag_row(r, 0, "granted")? }
+            Body::VoteReply { granted: flag_row(r, 0, "granted")? }
         }
         PeerOpcode::Append => decode_append(r)?,
         PeerOpcode::AppendReply => decode_append_reply(r)?,
         PeerOpcode::ReadIndex => {
             r.len_is(8, "8")?;
-            PeerMessage::ReadIndex { read: r.u64(0) }
+            Body::ReadIndex { read: ReadId(r.u64(0)) }
         }
         PeerOpcode::ReadIndexReply => {
             r.len_is(24, "24")?;
@@ -278,13 +283,13 @@ fn decode_body(
             if index.is_none() {
                 r.zero(16, 8, "index of no answer")?;
             }
-            PeerMessage::ReadIndexReply { read: r.u64(0), index }
+            Body::ReadIndexReply { read: ReadId(r.u64(0)), index }
         }
         PeerOpcode::Snapshot => decode_snapshot(r)?,
         PeerOpcode::SnapshotReply => decode_snapshot_reply(r)?,
         PeerOpcode::TransferNow => {
             r.len_is(0, "0")?;
-            PeerMessage::TransferNow
+            Body::TransferNow
         }
         PeerOpcode::Propose => decode_propose(r)?,
         PeerOpcode::ProposeReply => decode_propose_reply(r)?,
@@ -298,7 +303,7 @@ fn decode_pong(r: &Reader<'_>) -> Result<PeerPong, BodyError> {
     Ok(PeerPong { blank, known: r.u64(8), cluster_uid: ClusterUid(r.u64(16)) })
 }
 
-fn decode_append(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
+fn decode_append(r: &Reader<'_>) -> Result<Body, BodyError> {
     r.len_at_least(APPEND_BYTES, "at least 48")?;
     let count = r.u32(40) as usize;
     r.zero(44, 4, "reserved")?;
@@ -318,20 +323,20 @@ fn decode_append(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
             return Err(r.bad("payload length", at + 16, "at most 12582912", len as u64));
         }
         let (payload, next) = padded(r, at + ENTRY_BYTES, len, "room for each payload")?;
-        entries.push(WireEntry { index, term, payload });
+        entries.push(Entry { index, term, payload });
         at = next;
     }
     r.len_is(at, "the entries and nothing after them")?;
-    Ok(PeerMessage::Append {
+    Ok(Body::Append(Append {
         session: r.u64(0),
         round: r.u64(8),
         prev: (LogIndex(r.u64(16)), Term(r.u64(24))),
         commit: LogIndex(r.u64(32)),
         entries,
-    })
+    }))
 }
 
-fn decode_propose(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
+fn decode_propose(r: &Reader<'_>) -> Result<Body, BodyError> {
     r.len_at_least(PROPOSE_BYTES, "at least 32")?;
     let count = r.u32(24) as usize;
     let requires_login = flag(r, 28, r.body[28], "flags")?;
@@ -356,10 +361,10 @@ fn decode_propose(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
     let run = r.u64(0);
     let number = r.u64(8);
     let applied = LogIndex(r.u64(16));
-    Ok(PeerMessage::Propose { run, number, applied, requires_login, batches })
+    Ok(Body::Propose(Proposal { run, number, applied, requires_login, batches }))
 }
 
-fn decode_propose_reply(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
+fn decode_propose_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
     r.len_at_least(PROPOSE_REPLY_BYTES, "at least 48")?;
     let decided = r.u32(36);
     let count = r.u32(40) as usize;
@@ -367,7 +372,7 @@ fn decode_propose_reply(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
     if count > MAX_REFUSALS || count > (r.body.len() - PROPOSE_REPLY_BYTES) / REFUSAL_BYTES {
         return Err(r.bad("count", 40, "as many as the body holds, at most 256", count as u64));
     }
-    let mut refusals: Vec<WireRefusal> = Vec::with_capacity(count);
+    let mut refusals: Vec<Refusal> = Vec::with_capacity(count);
     let mut at = PROPOSE_REPLY_BYTES;
     for _ in 0..count {
         r.len_at_least(at + REFUSAL_BYTES, "room for each refusal")?;
@@ -383,11 +388,11 @@ fn decode_propose_reply(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
         }
         let (_, next) = padded(r, at + REFUSAL_BYTES, len as usize, "room for each message")?;
         let message = r.text(at + REFUSAL_BYTES, len as usize, "message")?;
-        refusals.push(WireRefusal { batch, status, retry_after_ms, message });
+        refusals.push(Refusal { batch, status, retry_after_ms, message });
         at = next;
     }
     r.len_is(at, "the refusals and nothing after them")?;
-    Ok(PeerMessage::ProposeReply {
+    Ok(Body::ProposeReply(ProposalReply {
         run: r.u64(0),
         number: r.u64(8),
         first: LogIndex(r.u64(16)),
@@ -395,7 +400,7 @@ fn decode_propose_reply(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
         pause_ms: r.u32(32),
         decided,
         refusals,
-    })
+    }))
 }
 
 /// `len` bytes at `at` and their padding; where the next field begins.
@@ -412,30 +417,32 @@ fn padded(
     Ok((r.body.slice(at..end), next))
 }
 
-fn decode_append_reply(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
+fn decode_append_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
     r.len_at_least(32, "at least 32")?;
     r.zero(18, 6, "reserved")?;
-    let answer = match r.body[16] {
+    let outcome = match r.body[16] {
         1 => {
             r.len_is(32, "32 when accepted")?;
-            AppendAnswer::Accepted { matched: LogIndex(r.u64(24)) }
+            AppendOutcome::Accepted { matched: LogIndex(r.u64(24)) }
         }
         2 => {
             r.len_is(48, "48 when rejected")?;
-            let conflict = (Term(r.u64(32)), LogIndex(r.u64(40)));
-            AppendAnswer::Rejected { prev: LogIndex(r.u64(24)), conflict }
+            // No entry has term 0, so it means that the log ends before `prev`.
+            let term = Some(Term(r.u64(32))).filter(|term| *term != Term::ZERO);
+            let conflict = (term, LogIndex(r.u64(40)));
+            AppendOutcome::Rejected { prev: LogIndex(r.u64(24)), conflict }
         }
         other => return Err(r.bad("answer", 16, "1 (accepted) or 2 (rejected)", other.into())),
     };
-    Ok(PeerMessage::AppendReply {
+    Ok(Body::AppendReply(AppendReply {
         session: r.u64(0),
         round: r.u64(8),
         pressure: r.body[17],
-        answer,
-    })
+        outcome,
+    }))
 }
 
-fn decode_snapshot(r: &Reader<'_>) -> Result<PeerMessage, Fault> {
+fn decode_snapshot(r: &Reader<'_>) -> Result<Body, Fault> {
     r.len_at_least(SNAPSHOT_BYTES, "at least 32")?;
     let membership_len = r.u32(28) as usize;
     if membership_len > MAX_MEMBERSHIP_BYTES {
@@ -444,19 +451,19 @@ fn decode_snapshot(r: &Reader<'_>) -> Result<PeerMessage, Fault> {
     }
     let (meta, at) = match membership_len {
         0 => (None, SNAPSHOT_BYTES),
-        len => decode_meta(r, len).map(|(meta, at)| (Some(Box::new(meta)), at))?,
+        len => decode_meta(r, len).map(|(meta, at)| (Some(Arc::new(meta)), at))?,
     };
-    Ok(PeerMessage::Snapshot {
+    Ok(Body::Snapshot(SnapshotChunk {
         session: r.u64(0),
         transfer: r.u64(8),
         meta,
         offset: r.u64(16),
         data: r.body.slice(at..),
         crc: r.u32(24),
-    })
+    }))
 }
 
-fn decode_meta(r: &Reader<'_>, membership_len: usize) -> Result<(WireSnapshotMeta, usize), Fault> {
+fn decode_meta(r: &Reader<'_>, membership_len: usize) -> Result<(SnapshotMeta, usize), Fault> {
     let at = SNAPSHOT_BYTES;
     r.len_at_least(at + META_BYTES, "room for a description")?;
     let body_len = r.u32(at + 32) as usize;
@@ -468,7 +475,7 @@ fn decode_meta(r: &Reader<'_>, membership_len: usize) -> Result<(WireSnapshotMet
     }
     let (membership, next) = padded(r, at + META_BYTES, membership_len, "room for the membership")?;
     let (body, next) = padded(r, next, body_len, "room for the description")?;
-    let meta = WireSnapshotMeta {
+    let meta = SnapshotMeta {
         index: LogIndex(r.u64(at)),
         term: Term(r.u64(at + 8)),
         membership: (LogIndex(r.u64(at + 16)), Membership::decode(&membership)?),
@@ -478,27 +485,27 @@ fn decode_meta(r: &Reader<'_>, membership_len: usize) -> Result<(WireSnapshotMet
     Ok((meta, next))
 }
 
-fn decode_snapshot_reply(r: &Reader<'_>) -> Result<PeerMessage, BodyError> {
+fn decode_snapshot_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
     r.len_at_least(24, "at least 24")?;
     r.zero(17, 7, "reserved")?;
     let kind = r.body[16];
     if matches!(kind, 1 | 2) {
         r.len_is(32, "32 unless refused")?;
     }
-    let answer = match kind {
-        1 => SnapshotAnswer::Next { offset: r.u64(24) },
-        2 => SnapshotAnswer::Installed { index: LogIndex(r.u64(24)) },
+    let outcome = match kind {
+        1 => SnapshotOutcome::Next { offset: r.u64(24) },
+        2 => SnapshotOutcome::Installed { index: LogIndex(r.u64(24)) },
         3 => {
             let len = r.body.len() - 24;
             if len > MAX_ERROR_MESSAGE_BYTES {
                 return Err(r.bad("reason length", 24, "at most 1024", len as u64));
             }
-            SnapshotAnswer::Refused { reason: r.text(24, len, "reason")? }
+            SnapshotOutcome::Refused { reason: r.text(24, len, "reason")? }
         }
         other => {
             let expected = "1 (next), 2 (installed), or 3 (refused)";
             return Err(r.bad("answer", 16, expected, other.into()));
         }
     };
-    Ok(PeerMessage::SnapshotReply { session: r.u64(0), transfer: r.u64(8), answer })
+    Ok(Body::SnapshotReply(SnapshotReply { session: r.u64(0), transfer: r.u64(8), outcome }))
 }

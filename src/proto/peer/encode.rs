@@ -1,14 +1,15 @@
 //! [`PeerFrame`] -> bytes. Each payload is copied once, from where it is into the frame.
 
-use super::{
-    AppendAnswer, FLAG_BLANK, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerMessage, PeerPong,
-    PeerWelcome, SnapshotAnswer, WireEntry, WireRefusal, WireSnapshotMeta,
-};
+use super::{FLAG_BLANK, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerPong, PeerWelcome};
 use crate::body::{put_padded, put_u64s};
 use crate::error::cut_message;
 use crate::frame::{self, EncodeTooLarge};
 use crate::response::encode_connection_error;
-use beachdb_base::{LogIndex, Membership, Term};
+use beachdb_base::Membership;
+use beachdb_base::raft_message::{
+    Append, AppendOutcome, AppendReply, Body, Entry, Proposal, ProposalReply, Refusal,
+    SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply,
+};
 
 // Written by `frame::begin`.
 const _: () = assert!(PEER_PROTOCOL_VERSION == 1);
@@ -80,64 +81,62 @@ fn put_byte(out: &mut Vec<u8>, byte: u8) {
     out.extend_from_slice(&[byte, 0, 0, 0, 0, 0, 0, 0]);
 }
 
-fn put_message(out: &mut Vec<u8>, message: &PeerMessage) {
+fn put_message(out: &mut Vec<u8>, message: &Body) {
     match message {
-        PeerMessage::PreVote { last } => put_u64s(out, [last.0.0, last.1.0]),
-        PeerMessage::Vote { last, transfer } => {
+        Body::PreVote { last } => put_u64s(out, [last.0.0, last.1.0]),
+        Body::Vote { last, transfer } => {
             put_u64s(out, [last.0.0, last.1.0]);
             put_byte(out, (*transfer).into());
         }
-        PeerMessage::PreVoteReply { granted } | PeerMessage::VoteReply { granted } => {
+        Body::PreVoteReply { granted } | Body::VoteReply { granted } => {
             put_byte(out, (*granted).into());
         }
-        PeerMessage::Append { session, round, prev, commit, entries } => {
-            put_append(out, [*session, *round], *prev, *commit, entries);
-        }
-        PeerMessage::AppendReply { session, round, pressure, answer } => {
+        Body::Append(append) => put_append(out, append),
+        Body::AppendReply(AppendReply { session, round, pressure, outcome }) => {
             put_u64s(out, [*session, *round]);
             let put_answer = |out: &mut Vec<u8>, byte| {
                 out.extend_from_slice(&[byte, *pressure, 0, 0, 0, 0, 0, 0]);
             };
-            match *answer {
-                AppendAnswer::Accepted { matched } => {
+            match *outcome {
+                AppendOutcome::Accepted { matched } => {
                     put_answer(out, 1);
                     put_u64s(out, [matched.0]);
                 }
-                AppendAnswer::Rejected { prev, conflict: (term, index) } => {
+                AppendOutcome::Rejected { prev, conflict: (term, index) } => {
                     put_answer(out, 2);
-                    put_u64s(out, [prev.0, term.0, index.0]);
+                    put_u64s(out, [prev.0, term.unwrap_or_default().0, index.0]);
                 }
             }
         }
-        PeerMessage::ReadIndex { read } => put_u64s(out, [*read]),
-        PeerMessage::ReadIndexReply { read, index } => {
-            put_u64s(out, [*read]);
+        Body::ReadIndex { read } => put_u64s(out, [read.0]),
+        Body::ReadIndexReply { read, index } => {
+            put_u64s(out, [read.0]);
             put_byte(out, index.is_some().into());
             put_u64s(out, [index.unwrap_or_default().0]);
         }
-        PeerMessage::Snapshot { session, transfer, meta, offset, data, crc } => {
+        Body::Snapshot(SnapshotChunk { session, transfer, meta, offset, data, crc }) => {
             put_u64s(out, [*session, *transfer, *offset]);
             put_snapshot(out, *crc, meta.as_deref(), data);
         }
-        PeerMessage::SnapshotReply { session, transfer, answer } => {
+        Body::SnapshotReply(SnapshotReply { session, transfer, outcome }) => {
             put_u64s(out, [*session, *transfer]);
-            match answer {
-                SnapshotAnswer::Next { offset } => {
+            match outcome {
+                SnapshotOutcome::Next { offset } => {
                     put_byte(out, 1);
                     put_u64s(out, [*offset]);
                 }
-                SnapshotAnswer::Installed { index } => {
+                SnapshotOutcome::Installed { index } => {
                     put_byte(out, 2);
                     put_u64s(out, [index.0]);
                 }
-                SnapshotAnswer::Refused { reason } => {
+                SnapshotOutcome::Refused { reason } => {
                     put_byte(out, 3);
                     out.extend_from_slice(cut_message(reason).as_bytes());
                 }
             }
         }
-        PeerMessage::TransferNow => {}
-        PeerMessage::Propose { run, number, applied, requires_login, batches } => {
+        Body::TransferNow => {}
+        Body::Propose(Proposal { run, number, applied, requires_login, batches }) => {
             put_u64s(out, [*run, *number, applied.0]);
             out.extend_from_slice(&(batches.len() as u32).to_be_bytes());
             out.extend_from_slice(&[(*requires_login).into(), 0, 0, 0]);
@@ -146,10 +145,18 @@ fn put_message(out: &mut Vec<u8>, message: &PeerMessage) {
                 put_padded(out, batch, batch.len());
             }
         }
-        PeerMessage::ProposeReply { run, number, first, wait_for, pause_ms, decided, refusals } => {
+        Body::ProposeReply(ProposalReply {
+            run,
+            number,
+            first,
+            wait_for,
+            pause_ms,
+            decided,
+            refusals,
+        }) => {
             put_u64s(out, [*run, *number, first.0, wait_for.0]);
             put_u32s(out, [*pause_ms, *decided, refusals.len() as u32, 0]);
-            for WireRefusal { batch, status, retry_after_ms, message } in refusals {
+            for Refusal { batch, status, retry_after_ms, message } in refusals {
                 let message = cut_message(message).as_bytes();
                 put_u32s(out, [*batch, *status, *retry_after_ms, message.len() as u32]);
                 put_padded(out, message, message.len());
@@ -164,17 +171,12 @@ fn put_u32s<const N: usize>(out: &mut Vec<u8>, words: [u32; N]) {
     }
 }
 
-fn put_append(
-    out: &mut Vec<u8>,
-    [session, round]: [u64; 2],
-    prev: (LogIndex, Term),
-    commit: LogIndex,
-    entries: &[WireEntry],
-) {
-    put_u64s(out, [session, round, prev.0.0, prev.1.0, commit.0]);
+fn put_append(out: &mut Vec<u8>, append: &Append) {
+    let Append { session, round, prev, entries, commit } = append;
+    put_u64s(out, [*session, *round, prev.0.0, prev.1.0, commit.0]);
     out.extend_from_slice(&(entries.len() as u32).to_be_bytes());
     out.extend_from_slice(&[0; 4]);
-    for WireEntry { index, term, payload } in entries {
+    for Entry { index, term, payload } in entries {
         put_u64s(out, [index.0, term.0]);
         out.extend_from_slice(&(payload.len() as u32).to_be_bytes());
         out.extend_from_slice(&[0; 4]);
@@ -182,7 +184,7 @@ fn put_append(
     }
 }
 
-fn put_snapshot(out: &mut Vec<u8>, crc: u32, meta: Option<&WireSnapshotMeta>, data: &[u8]) {
+fn put_snapshot(out: &mut Vec<u8>, crc: u32, meta: Option<&SnapshotMeta>, data: &[u8]) {
     let membership = meta.map(|meta| Membership::encode(&meta.membership.1)).unwrap_or_default();
     out.extend_from_slice(&crc.to_be_bytes());
     out.extend_from_slice(&(membership.len() as u32).to_be_bytes());

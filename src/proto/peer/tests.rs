@@ -1,6 +1,6 @@
 //! The codec of frames between nodes: what holds for every frame, and the bounds. Layouts are
-//! compared with the page and the vectors in `tests/proto_spec.rs`; raft's messages go through
-//! `node::wire`'s tests too.
+//! compared with the page and the vectors in `tests/proto_spec.rs`; `message_tests` has more
+//! on Raft's messages.
 
 use super::*;
 use crate::frame::{self, CrcPolicy, Decoded, EncodeTooLarge, HEADER_BYTES};
@@ -9,8 +9,14 @@ use beachdb_base::limits::{
     MAX_ADDRESS_BYTES, MAX_APPEND_BYTES, MAX_APPEND_ENTRIES, MAX_BATCH_BYTES, MAX_FRAME_BYTES,
     MAX_MEMBERS, MAX_SNAPSHOT_BODY_BYTES,
 };
-use beachdb_base::{Member, MemberRole};
+use beachdb_base::raft_message::{
+    Append, AppendOutcome, AppendReply, Entry, Proposal, ProposalReply, ReadId, Refusal,
+    SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply,
+};
+use beachdb_base::{LogIndex, Member, MemberRole};
+use bytes::Bytes;
 use proptest::prelude::*;
+use std::sync::Arc;
 
 fn bytes_of(frame: &PeerFrame) -> Bytes {
     let mut out = Vec::new();
@@ -20,15 +26,15 @@ fn bytes_of(frame: &PeerFrame) -> Bytes {
     out.into()
 }
 
-fn append(entries: Vec<WireEntry>) -> PeerFrame {
+fn append(entries: Vec<Entry>) -> PeerFrame {
     let prev = (LogIndex(1), Term(1));
     let commit = LogIndex(1);
-    let message = PeerMessage::Append { session: 1, round: 2, prev, commit, entries };
+    let message = Body::Append(Append { session: 1, round: 2, prev, commit, entries });
     PeerFrame::Raft(Term(1), message)
 }
 
-fn entry(index: u64, payload: impl Into<Bytes>) -> WireEntry {
-    WireEntry { index: LogIndex(index), term: Term(1), payload: payload.into() }
+fn entry(index: u64, payload: impl Into<Bytes>) -> Entry {
+    Entry { index: LogIndex(index), term: Term(1), payload: payload.into() }
 }
 
 /// The largest membership there can be.
@@ -142,58 +148,62 @@ fn raft() -> impl Strategy<Value = PeerFrame> {
         let [term, session, other, index, prev_term, more] = numbers;
         let last = (LogIndex(index), Term(prev_term));
         let data = Bytes::from(data);
-        let append_reply = |answer| PeerMessage::AppendReply {
-            session,
-            round: other,
-            pressure: more as u8,
-            answer,
+        let append_reply = |outcome| {
+            Body::AppendReply(AppendReply { session, round: other, pressure: more as u8, outcome })
         };
         let snapshot_reply =
-            |answer| PeerMessage::SnapshotReply { session, transfer: other, answer };
+            |outcome| Body::SnapshotReply(SnapshotReply { session, transfer: other, outcome });
         let message = match kind {
-            0 => PeerMessage::PreVote { last },
-            1 => PeerMessage::PreVoteReply { granted: yes },
-            2 => PeerMessage::Vote { last, transfer: yes },
-            3 => PeerMessage::VoteReply { granted: yes },
+            0 => Body::PreVote { last },
+            1 => Body::PreVoteReply { granted: yes },
+            2 => Body::Vote { last, transfer: yes },
+            3 => Body::VoteReply { granted: yes },
             4 => {
                 let entries = vec![entry(more, data), entry(term, "")];
                 let commit = LogIndex(more);
-                PeerMessage::Append { session, round: other, prev: last, commit, entries }
+                Body::Append(Append { session, round: other, prev: last, commit, entries })
             }
-            5 => append_reply(AppendAnswer::Accepted { matched: last.0 }),
+            5 => append_reply(AppendOutcome::Accepted { matched: last.0 }),
             6 => {
-                let conflict = (last.1, LogIndex(more));
-                append_reply(AppendAnswer::Rejected { prev: last.0, conflict })
+                let conflict = (Some(last.1).filter(|term| *term != Term::ZERO), LogIndex(more));
+                append_reply(AppendOutcome::Rejected { prev: last.0, conflict })
             }
-            7 => PeerMessage::ReadIndex { read: other },
-            8 => PeerMessage::ReadIndexReply { read: other, index: yes.then_some(last.0) },
+            7 => Body::ReadIndex { read: ReadId(other) },
+            8 => Body::ReadIndexReply { read: ReadId(other), index: yes.then_some(last.0) },
             9 => {
                 let (index, term) = last;
                 let membership = (LogIndex(other), members);
                 let body = data.clone();
-                let meta = WireSnapshotMeta { index, term, membership, bytes: more, body };
-                let meta = yes.then(|| Box::new(meta));
+                let meta = SnapshotMeta { index, term, membership, bytes: more, body };
+                let meta = yes.then(|| Arc::new(meta));
                 let crc = more as u32;
-                PeerMessage::Snapshot { session, transfer: other, meta, offset: more, data, crc }
+                Body::Snapshot(SnapshotChunk {
+                    session,
+                    transfer: other,
+                    meta,
+                    offset: more,
+                    data,
+                    crc,
+                })
             }
-            10 => snapshot_reply(SnapshotAnswer::Next { offset: more }),
-            11 => snapshot_reply(SnapshotAnswer::Installed { index: last.0 }),
-            12 => snapshot_reply(SnapshotAnswer::Refused { reason }),
-            13 => PeerMessage::Propose {
+            10 => snapshot_reply(SnapshotOutcome::Next { offset: more }),
+            11 => snapshot_reply(SnapshotOutcome::Installed { index: last.0 }),
+            12 => snapshot_reply(SnapshotOutcome::Refused { reason }),
+            13 => Body::Propose(Proposal {
                 run: session,
                 number: other,
                 applied: last.0,
                 requires_login: yes,
                 batches: vec![data; (more % 3) as usize],
-            },
+            }),
             14 => {
-                let refusal = |batch| WireRefusal {
+                let refusal = |batch| Refusal {
                     batch,
                     status: 32,
                     retry_after_ms: more as u32,
                     message: reason.clone(),
                 };
-                PeerMessage::ProposeReply {
+                Body::ProposeReply(ProposalReply {
                     run: session,
                     number: other,
                     first: last.0,
@@ -201,9 +211,9 @@ fn raft() -> impl Strategy<Value = PeerFrame> {
                     pause_ms: prev_term as u32,
                     decided: 3,
                     refusals: (0..(more % 3) as u32).map(refusal).collect(),
-                }
+                })
             }
-            _ => PeerMessage::TransferNow,
+            _ => Body::TransferNow,
         };
         PeerFrame::Raft(Term(term), message)
     })
@@ -252,7 +262,7 @@ fn payloads_are_slices_of_the_frame() {
         let offset = slice.as_ptr() as usize - bytes.as_ptr() as usize;
         assert_eq!(bytes.slice(offset..offset + slice.len()), slice);
     };
-    let Ok(PeerFrame::Raft(_, PeerMessage::Append { entries, .. })) = decode(bytes.clone()) else {
+    let Ok(PeerFrame::Raft(_, Body::Append(Append { entries, .. }))) = decode(bytes.clone()) else {
         panic!("an append");
     };
     entries.iter().for_each(|entry| within(&entry.payload));
@@ -262,13 +272,12 @@ fn payloads_are_slices_of_the_frame() {
 fn the_largest_append_and_the_largest_first_piece_fit_in_a_frame() {
     // As raft cuts appends: entries below the limit, and a last one of any size.
     let small = MAX_APPEND_BYTES / 25;
-    let mut entries: Vec<WireEntry> =
-        (0..small as u64).map(|i| entry(2 + i, vec![b'e'; 25])).collect();
+    let mut entries: Vec<Entry> = (0..small as u64).map(|i| entry(2 + i, vec![b'e'; 25])).collect();
     entries.push(entry(2 + small as u64, vec![b'b'; MAX_BATCH_BYTES]));
     let frame = append(entries);
     assert_eq!(decode(bytes_of(&frame)), Ok(frame));
 
-    let meta = WireSnapshotMeta {
+    let meta = SnapshotMeta {
         index: LogIndex(9),
         term: Term(1),
         membership: (LogIndex(1), largest_membership()),
@@ -278,14 +287,14 @@ fn the_largest_append_and_the_largest_first_piece_fit_in_a_frame() {
     let data = vec![b's'; beachdb_base::limits::DEFAULT_SNAPSHOT_CHUNK_BYTES].into();
     let frame = PeerFrame::Raft(
         Term(1),
-        PeerMessage::Snapshot {
+        Body::Snapshot(SnapshotChunk {
             session: 1,
             transfer: 1,
-            meta: Some(Box::new(meta)),
+            meta: Some(Arc::new(meta)),
             offset: 0,
             data,
             crc: 5,
-        },
+        }),
     );
     assert_eq!(decode(bytes_of(&frame)), Ok(frame));
 }
@@ -309,14 +318,14 @@ fn an_append_of_too_many_entries_is_refused_before_memory_is_reserved() {
 
 #[test]
 fn a_reason_too_long_for_the_wire_is_cut_at_a_character() {
-    let answer = SnapshotAnswer::Refused { reason: "ü".repeat(1000) };
-    let message = PeerMessage::SnapshotReply { session: 1, transfer: 2, answer };
-    let Ok(PeerFrame::Raft(_, PeerMessage::SnapshotReply { answer, .. })) =
+    let outcome = SnapshotOutcome::Refused { reason: "ü".repeat(1000) };
+    let message = Body::SnapshotReply(SnapshotReply { session: 1, transfer: 2, outcome });
+    let Ok(PeerFrame::Raft(_, Body::SnapshotReply(SnapshotReply { outcome, .. }))) =
         decode(bytes_of(&PeerFrame::Raft(Term(1), message)))
     else {
         panic!("a snapshot reply");
     };
-    assert_eq!(answer, SnapshotAnswer::Refused { reason: "ü".repeat(512) });
+    assert_eq!(outcome, SnapshotOutcome::Refused { reason: "ü".repeat(512) });
 }
 
 #[test]

@@ -16,6 +16,7 @@ use crate::observation::recorder::Dumper;
 use crate::peers::{Me, Standing};
 use crate::settings::config::settings::MIN_SEGMENT_BYTES;
 use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES, RequestMemory};
+use beachdb_base::raft_message::{Body, ReadId};
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::Stage;
 use beachdb_base::{ClusterUid, NodeId, ReplicaId, SequenceNumber, Term};
@@ -24,7 +25,7 @@ use beachdb_node::handshake::Receiver;
 use beachdb_node::{Bootstrap, NodeConfig};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello, PeerMessage};
+use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello};
 use beachdb_proto::{Command, Refusal};
 use beachdb_proto::{ErrorCode, Request, TraceRequest};
 use beachdb_tls::ServerTls;
@@ -760,7 +761,7 @@ fn what_was_read_counts_from_after_the_read_when_the_process_is_stopped_before_i
     while node.peek(&mut [0]).is_err() {
         turn(&mut it);
     }
-    say(&mut node, &PeerFrame::Raft(Term(1), PeerMessage::ReadIndex { read: 1 }));
+    say(&mut node, &PeerFrame::Raft(Term(1), Body::ReadIndex { read: ReadId(1) }));
     while small.borrow().heard_at.is_none() {
         turn(&mut it);
     }

@@ -29,10 +29,9 @@ mod tests;
 pub use outbound::{Class, NotTaken};
 
 use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
+use beachdb_base::raft_message::Body;
 use beachdb_base::{ClusterUid, Membership, Nanos, Term};
-use beachdb_proto::peer::{
-    self, PeerFrame, PeerHello, PeerMessage, PeerPong, PeerWelcome, ReportFrame,
-};
+use beachdb_proto::peer::{self, PeerFrame, PeerHello, PeerPong, PeerWelcome, ReportFrame};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use beachdb_proto::{Notice, Pulse, Survey, SurveyReply};
 use inbox::Inbox;
@@ -104,7 +103,7 @@ pub enum Received {
     /// The following messages belong to this cluster.
     Cluster(ClusterUid),
     /// A message of raft.
-    Message(Term, PeerMessage),
+    Message(Term, Body),
     /// The peer does not have this node as a member.
     Notice(Notice),
     /// The peer's report on its health.

@@ -83,7 +83,7 @@ use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::MembersStamp;
 use beachdb_node::handshake::{self, Receiver, Remarks, Report};
-use beachdb_node::{Event, NodeState, PeerFacts, wire};
+use beachdb_node::{Event, NodeState, PeerFacts};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
 use beachdb_proto::{Notice, Pulse, Survey, SurveyReply};
@@ -568,9 +568,9 @@ impl Peers {
                     self.happened.push(Happened::Event(Event::Begin { from, cluster, members }));
                 }
             }
-            (Received::Message(term, message), Kind::Accepted { from: Some(from), .. }) => {
+            (Received::Message(term, body), Kind::Accepted { from: Some(from), .. }) => {
                 self.counts.received += 1;
-                let message = wire::from_wire(from.replica, self.me.replica, term, message);
+                let message = Message { from: from.replica, to: self.me.replica, term, body };
                 let cluster = from.cluster_uid;
                 let after = socket.drained_at;
                 self.happened.push(Happened::Event(Event::Peer { message, cluster, after }));
@@ -763,7 +763,8 @@ impl Peers {
                     None => {}
                 }
             }
-            self.send_frame(now, token, class, weight, &wire::to_wire(message));
+            let frame = PeerFrame::Raft(message.term, message.body.clone());
+            self.send_frame(now, token, class, weight, &frame);
         } else if lane == Lane::Raft || slot.replica.is_some() || !slot.hold(message) {
             slot.dropped_no_link += 1;
             self.counts.dropped_no_link += 1;

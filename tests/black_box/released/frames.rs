@@ -2,10 +2,11 @@
 
 use beachdb_base::batch::BatchRef;
 use beachdb_base::lease::LeaseChange;
+use beachdb_base::raft_message::{Append, Body, Proposal};
 use beachdb_base::{ClusterUid, LogIndex, NodeId};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::peer::{self, PeerFrame, PeerMessage};
+use beachdb_proto::peer::{self, PeerFrame};
 use beachdb_proto::{ClusterIdentity, Notice, Pulse, Room, Strain};
 
 fn from_hex(rows: &str) -> Vec<u8> {
@@ -74,7 +75,7 @@ fn released_hello_keeps_its_identity() {
     assert_eq!(hello.server, "beachd 0.5.0");
 }
 
-fn raft_message(rows: &str) -> PeerMessage {
+fn raft_message(rows: &str) -> Body {
     let Ok(PeerFrame::Raft(_, message)) = peer::decode(from_hex(rows).into()) else {
         panic!("a message of Raft");
     };
@@ -84,10 +85,10 @@ fn raft_message(rows: &str) -> PeerMessage {
 #[test]
 fn released_announcement_and_renewal_keep_their_marks() {
     let append = raft_message(include_str!("../../released/0.5.0/announcement.hex"));
-    assert!(matches!(append, PeerMessage::Append { round: 0, entries, .. } if entries.is_empty()));
+    assert!(matches!(append, Body::Append(Append { round: 0, entries, .. }) if entries.is_empty()));
 
     let proposal = raft_message(include_str!("../../released/0.5.0/renewal.hex"));
-    let PeerMessage::Propose { batches, .. } = proposal else { panic!("{proposal:?}") };
+    let Body::Propose(Proposal { batches, .. }) = proposal else { panic!("{proposal:?}") };
     let change = BatchRef::parse(&batches[0]).unwrap().lease();
     assert!(matches!(change, Some(LeaseChange::Clock { now_ms: 2, .. })), "{change:?}");
 }

@@ -2,8 +2,9 @@
 
 use super::*;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
+use beachdb_base::raft_message::{Append, Body, Entry};
 use beachdb_base::{LogIndex, NodeId, ReplicaId};
-use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, WireEntry};
+use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION};
 use bytes::Bytes;
 
 fn replica(node: u64) -> ReplicaId {
@@ -79,17 +80,16 @@ fn linked(now: Nanos) -> (PeerLink, PeerLink) {
 }
 
 fn append(payload: usize) -> PeerFrame {
-    let entry =
-        WireEntry { index: LogIndex(1), term: Term(1), payload: Bytes::from(vec![7; payload]) };
+    let entry = Entry { index: LogIndex(1), term: Term(1), payload: Bytes::from(vec![7; payload]) };
     PeerFrame::Raft(
         Term(1),
-        PeerMessage::Append {
+        Body::Append(Append {
             session: 1,
             round: 1,
             prev: (LogIndex::ZERO, Term::ZERO),
             commit: LogIndex::ZERO,
             entries: vec![entry],
-        },
+        }),
     )
 }
 
@@ -103,7 +103,7 @@ fn messages_cross_after_the_handshake_and_in_any_pieces() {
     let lengths: Vec<usize> = heard
         .iter()
         .map(|heard| match heard {
-            Received::Message(_, PeerMessage::Append { entries, .. }) => entries[0].payload.len(),
+            Received::Message(_, Body::Append(Append { entries, .. })) => entries[0].payload.len(),
             other => panic!("{other:?}"),
         })
         .collect();
@@ -117,7 +117,7 @@ fn a_small_entry_that_is_kept_keeps_nothing_of_what_came_around_it() {
     let (mut dialed, mut accepted) = linked(at(0));
     dialed.send(at(1), Class::Normal, 100, &append(100)).unwrap();
     let heard = carry(at(1), &mut dialed, &mut accepted).unwrap();
-    let [Received::Message(_, PeerMessage::Append { entries, .. })] = &heard[..] else {
+    let [Received::Message(_, Body::Append(Append { entries, .. }))] = &heard[..] else {
         panic!("{heard:?}")
     };
     assert!(entries[0].payload.is_unique());
@@ -129,7 +129,7 @@ fn a_large_frame_leaves_no_memory_with_the_link() {
     let (mut dialed, mut accepted) = linked(at(0));
     dialed.send(at(1), Class::Normal, 3 << 20, &append(3 << 20)).unwrap();
     let heard = carry(at(1), &mut dialed, &mut accepted).unwrap();
-    let [Received::Message(_, PeerMessage::Append { entries, .. })] = &heard[..] else { panic!() };
+    let [Received::Message(_, Body::Append(Append { entries, .. }))] = &heard[..] else { panic!() };
     assert!(entries[0].payload.is_unique());
 }
 

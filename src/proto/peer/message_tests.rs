@@ -1,12 +1,17 @@
 //! Any message of raft's comes back from the wire as it was.
 
 use super::*;
+use crate::frame::{self, CrcPolicy, Decoded};
 use beachdb_base::limits::MAX_STORED_INDEX;
+use beachdb_base::raft_message::*;
+use beachdb_base::raft_message::{
+    Append, AppendOutcome, AppendReply, Body, Entry, Proposal, ProposalReply, ReadId, Refusal,
+    SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply,
+};
 use beachdb_base::{LogIndex, Member, MemberRole, Membership, NodeId};
-use beachdb_proto::frame::{self, CrcPolicy, Decoded};
-use beachdb_proto::peer;
 use bytes::Bytes;
 use proptest::prelude::*;
+use std::sync::Arc;
 
 const FROM: ReplicaId = ReplicaId { node: NodeId(1), incarnation: 0xa };
 const TO: ReplicaId = ReplicaId { node: NodeId(2), incarnation: 0xb };
@@ -145,11 +150,11 @@ fn body() -> impl Strategy<Value = Body> {
 /// The way of a message over the wire.
 fn over_the_wire(message: &Message) -> Message {
     let mut out = Vec::new();
-    peer::encode(&to_wire(message), &mut out).unwrap();
+    encode(&PeerFrame::Raft(message.term, message.body.clone()), &mut out).unwrap();
     let found = frame::decode(&out, CrcPolicy::Required);
     assert!(matches!(found, Ok(Decoded::Frame { consumed, .. }) if consumed == out.len()));
-    match peer::decode(out.into()) {
-        Ok(PeerFrame::Raft(term, body)) => from_wire(message.from, message.to, term, body),
+    match decode(out.into()) {
+        Ok(PeerFrame::Raft(term, body)) => Message { term, body, ..*message },
         other => panic!("{message:?} became {other:?}"),
     }
 }
@@ -165,26 +170,8 @@ proptest! {
     }
 }
 
-#[test]
-fn payloads_are_shared_on_the_way_to_the_frame() {
-    let payload = Bytes::from(vec![b'x'; 100]);
-    let entry = Entry { index: LogIndex(1), term: Term(1), payload: payload.clone() };
-    let append = Append {
-        session: 1,
-        round: 1,
-        prev: (LogIndex::ZERO, Term::ZERO),
-        entries: vec![entry],
-        commit: LogIndex::ZERO,
-    };
-    let message = Message { from: FROM, to: TO, term: Term(1), body: Body::Append(append) };
-    let PeerFrame::Raft(_, PeerMessage::Append { entries, .. }) = to_wire(&message) else {
-        panic!("an append");
-    };
-    assert_eq!(entries[0].payload.as_ptr(), payload.as_ptr());
-}
-
 /// What the wire costs an APPEND, sender and receiver, checksums included. A measurement, so it
-/// only runs when asked: `cargo test --release -p beachdb-node --lib wire -- --ignored
+/// only runs when asked: `cargo test --release -p beachdb-proto --lib wire -- --ignored
 /// --nocapture`.
 #[test]
 #[ignore = "a measurement"]
@@ -208,14 +195,14 @@ fn measure_append_on_the_wire() {
         for _ in 0..rounds {
             out.clear();
             let start = clock.now();
-            peer::encode(&to_wire(&message), &mut out).unwrap();
+            encode(&PeerFrame::Raft(message.term, message.body.clone()), &mut out).unwrap();
             let sent = clock.now();
             sent_ns += sent.since(start);
             let received = Bytes::copy_from_slice(&out);
             let start = clock.now();
             assert!(frame::decode(&received, CrcPolicy::Required).is_ok());
-            let Ok(PeerFrame::Raft(term, body)) = peer::decode(received) else { unreachable!() };
-            assert!(from_wire(FROM, TO, term, body).check().is_ok());
+            let Ok(PeerFrame::Raft(term, body)) = decode(received) else { unreachable!() };
+            assert!(Message { from: FROM, to: TO, term, body }.check().is_ok());
             received_ns += clock.now().since(start);
         }
         println!(

@@ -1,4 +1,4 @@
-//! The messages between replicas. `proto` encodes them, and the driver delivers them.
+//! The messages between replicas. `raft` sends and handles them, and `proto` encodes them.
 //!
 //! | message | from → to | answer | §  |
 //! |---|---|---|---|
@@ -17,11 +17,28 @@
 //! the term the sender *would* campaign in, and a granted [`Body::PreVoteReply`] echoes it; a
 //! refused one carries the refuser's own term (pitfall 6).
 
-use super::{Entry, ReadId};
-use beachdb_base::limits::MAX_STORED_INDEX;
-use beachdb_base::{LogIndex, Membership, ReplicaId, Term};
+use crate::limits::MAX_STORED_INDEX;
+use crate::{LogIndex, Membership, ReplicaId, Term};
 use bytes::Bytes;
 use std::sync::Arc;
+
+/// One entry of the replicated log. The payload is the bytes of a
+/// [`WriteBatch`](crate::batch::WriteBatch), exactly as the client's frame carried them;
+/// raft never looks inside.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Entry {
+    /// Its position; the first entry of a log has index 1.
+    pub index: LogIndex,
+    /// The term of the leader that appended it.
+    pub term: Term,
+    /// The batch.
+    pub payload: Bytes,
+}
+
+/// The driver's name for a read (one id may stand for all reads of a turn). Unique within a run of
+/// the process.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, serde::Serialize)]
+pub struct ReadId(pub u64);
 
 /// A message between two replicas. One that is addressed to another replica is dropped by the
 /// receiver. Answers count only for the very replica (node *and* incarnation) that the membership
@@ -201,7 +218,8 @@ pub struct AppendReply {
     /// Whether the append was accepted.
     pub outcome: AppendOutcome,
     /// How much the sender's owner wants writes slowed down, from 0 (not at all) to 255. Raft
-    /// itself sends 0, and ignores the value that it receives.
+    /// itself sends 0, and ignores the value that it receives. The owner sets it only for peers
+    /// that announce support for it in HELLO.
     pub pressure: u8,
 }
 
@@ -267,7 +285,7 @@ pub struct ProposalReply {
 pub struct Refusal {
     /// Which batch, counted from 0.
     pub batch: u32,
-    /// The code of the error.
+    /// The code of the error; not 0.
     pub status: u32,
     /// When the client may retry.
     pub retry_after_ms: u32,
@@ -346,11 +364,12 @@ pub enum SnapshotOutcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::doubles::replica;
+    use crate::NodeId;
 
     const LAST: u64 = MAX_STORED_INDEX;
 
     fn said(term: u64, body: Body) -> bool {
+        let replica = |node| ReplicaId { node: NodeId(node), incarnation: node };
         Message { from: replica(1), to: replica(2), term: Term(term), body }.check().is_ok()
     }
 
