@@ -17,7 +17,7 @@ mod syncs;
 use super::{Finding, Level};
 use crate::error_texts::{self, Silence};
 use crate::survey::{Answer, Survey, grouped, time};
-use beachdb_proto::documents::{CertificateExpiry, Link, Member, RosterEntry, Stalls};
+use beachdb_proto::documents::{CertificateExpiry, LinkStatus, MemberStatus, RosterEntry, Stalls};
 use beachdb_terminal::text::{or_dash, size};
 use std::collections::{BTreeMap, BTreeSet};
 use syncs::{large_writes, log_syncs, slow_disks};
@@ -185,12 +185,12 @@ fn named(nodes: &[u64]) -> String {
 }
 
 /// The voters, according to the best informed node.
-fn voters_of(survey: &Survey) -> Vec<&Member> {
+fn voters_of(survey: &Survey) -> Vec<&MemberStatus> {
     survey.members().iter().filter(|member| member.is_voter()).collect()
 }
 
 /// The learners, according to the best informed node.
-fn learners_of(survey: &Survey) -> impl Iterator<Item = &Member> {
+fn learners_of(survey: &Survey) -> impl Iterator<Item = &MemberStatus> {
     survey.members().iter().filter(|member| member.is_learner())
 }
 
@@ -201,7 +201,7 @@ fn voter_numbers(survey: &Survey) -> Vec<u64> {
 /// Whether a node has the number of a voter, but not its data directory.
 fn has_new_directory(survey: &Survey, node: u64, answer: &Answer) -> bool {
     let is_replaced =
-        |voter: &Member| voter.node == node && !voter.has_incarnation_of(&answer.status);
+        |voter: &MemberStatus| voter.node == node && !voter.has_incarnation_of(&answer.status);
     voters_of(survey).into_iter().any(is_replaced)
 }
 
@@ -268,7 +268,7 @@ fn voters(survey: &Survey) -> Vec<Finding> {
     // Other nodes may hear one that we do not reach, also the leader.
     let heard = |node: &u64| {
         voters_of(survey).into_iter().filter(|voter| voter.node == *node).any(|voter| {
-            let reaches = |link: &Link| {
+            let reaches = |link: &LinkStatus| {
                 link.node == voter.node
                     && link.incarnation.as_ref() == Some(&voter.incarnation)
                     && link.is_up()
@@ -761,7 +761,7 @@ struct Machine<'a> {
 
 /// Which voters run on which machine: those whose peer addresses have one host, or whose systems
 /// one boot id.
-fn machines<'a>(survey: &'a Survey, voters: &[&'a Member]) -> Vec<Machine<'a>> {
+fn machines<'a>(survey: &'a Survey, voters: &[&'a MemberStatus]) -> Vec<Machine<'a>> {
     let boot_id = |node: u64| {
         let (_, answer) = survey.answers().find(|(other, _)| *other == node)?;
         answer.status.boot_id.as_deref()
@@ -963,7 +963,7 @@ fn links(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
         None => network::has_gone_silent(answer, to),
     };
     let slow = answer.status.links.iter().find(|link| link.slow && !is_explained(link.node))?;
-    let Link { node: to, lane, dropped, .. } = slow;
+    let LinkStatus { node: to, lane, dropped, .. } = slow;
     let what = format!("node {to} is slow to receive the messages of node {node}");
     let queued = size(slow.queued_bytes);
     Some(
@@ -1040,7 +1040,7 @@ fn versions(survey: &Survey) -> Option<Finding> {
 fn learners(survey: &Survey) -> Vec<Finding> {
     let ready = learners_of(survey)
         .filter(|member| member.progress.as_ref().is_some_and(|progress| progress.caught_up));
-    let findings = ready.map(|&Member { node, .. }| {
+    let findings = ready.map(|&MemberStatus { node, .. }| {
         finding(
             "learner",
             Level::Note,
@@ -1057,7 +1057,7 @@ fn learners(survey: &Survey) -> Vec<Finding> {
 fn silent_learners(survey: &Survey) -> Vec<Finding> {
     let answers: BTreeSet<u64> = survey.answers().map(|(node, _)| node).collect();
     let silent = learners_of(survey).filter_map(|member| {
-        let Member { node, peer_address: at, .. } = member;
+        let MemberStatus { node, peer_address: at, .. } = member;
         if answers.contains(node) || member.responds() != Some(false) {
             return None;
         }

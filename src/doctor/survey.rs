@@ -2,7 +2,9 @@
 
 use crate::rules::states::is_out_of_service;
 use beachdb_base::trace::Stage;
-use beachdb_proto::documents::{Clients, Document, Member, Members, Stats, Status, Users};
+use beachdb_proto::documents::{
+    Clients, Document, MemberStatus, MembersStatus, Stats, Status, UsersStatus,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -30,12 +32,12 @@ pub struct Answer {
     /// STATS.
     pub stats: Document<Stats>,
     /// MEMBERS.
-    pub members: Document<Members>,
+    pub members: Document<MembersStatus>,
     /// TRACE of the clients; `None` if it was not requested, or the user is no admin.
     pub clients: Option<Document<Clients>>,
     /// USERS; `None` if it was not requested, or the user is no admin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub users: Option<Document<Users>>,
+    pub users: Option<Document<UsersStatus>>,
     /// Why the node has refused the login or the expected cluster. It has then answered without
     /// them.
     pub refusal: Option<String>,
@@ -108,7 +110,7 @@ impl Survey {
 
     /// The members, according to the [best](Self::best) answer.
     #[must_use]
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[MemberStatus] {
         self.best().map_or(&[], |best| &best.members.members)
     }
 

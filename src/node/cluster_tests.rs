@@ -302,7 +302,7 @@ fn members_are_added_as_learners_promoted_and_removed() {
     cluster.pass(500);
     let status = cluster.node(leader).status(Nanos(0));
     assert_eq!(status.members.len(), 3);
-    assert!(status.members.iter().all(|m| m.role == MemberRole::Voter));
+    assert!(status.members.iter().all(|m| m.is_voter()));
     let again = cluster.admin(leader, Admin::AddLearner(learner(cluster.replica(2)))).unwrap_err();
     assert_eq!((again.code, again.effect), (ErrorCode::BadRequest, Outcome::NotApplied));
     let nobody = cluster.admin(leader, Admin::Promote(NodeId(9))).unwrap_err();
@@ -365,10 +365,10 @@ fn a_node_is_added_by_its_address_after_it_has_said_who_it_is() {
     assert_eq!((members.index, members.committed), (index.0, true));
     assert_eq!(
         members.members[1].role,
-        MemberRole::Learner,
+        MemberRole::Learner.name(),
         "it has to catch up, whatever it says"
     );
-    assert!(members.members[1].progress.unwrap().caught_up);
+    assert!(members.members[1].progress.as_ref().unwrap().caught_up);
     let promoted = wire(&mut cluster, leader, AdminRequest::Promote(NodeId(2)));
     cluster.pass(100);
     done(cluster.reply(leader, promoted));

@@ -1,12 +1,13 @@
 //! [`Figures`]: the numbers of a node for the driver's `/metrics`. They are collected without
 //! building the texts of STATUS and STATS.
 
-use crate::last_syncs::{LastSyncs, LogSync, SYNCS};
+use crate::last_syncs::{LastSyncs, SYNCS};
 use crate::requests::admission::{QueueStatus, RequestCounters};
 use crate::{CertificateExpiry, SnapshotStatus};
 use beachdb_base::trace::StageStats;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber, Term};
 use beachdb_engine::EngineStats;
+use beachdb_proto::documents::LogSync;
 use beachdb_proto::{ErrorCode, Opcode};
 use beachdb_raft::{LogStats, RaftStatus};
 use std::collections::BTreeMap;

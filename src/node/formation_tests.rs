@@ -310,7 +310,7 @@ fn a_node_without_a_majority_says_whom_it_misses() {
     assert!(reason.contains("node 1 at n1:1, node 3 at n3:1"), "{reason}");
     // The reason includes the last error of each connection, such as an expired certificate.
     let last_error = Some("the other side's certificate has expired".to_owned());
-    let link = LinkStatus { node: 3, lane: "raft", last_error, ..LinkStatus::default() };
+    let link = LinkStatus { node: 3, lane: "raft".into(), last_error, ..LinkStatus::default() };
     world.driver(2).node.set_links(vec![link], 0);
     let reason = world.reason(2);
     assert!(reason.ends_with("; node 3: the other side's certificate has expired"), "{reason}");
@@ -338,7 +338,7 @@ fn a_node_that_cannot_answer_its_leader_says_why() {
         ("", None, "node 1 is the leader, but does not advertise an address"),
     ];
     for (address, why, told) in cases {
-        let mut link = LinkStatus { node: 1, lane: "raft", ..LinkStatus::default() };
+        let mut link = LinkStatus { node: 1, lane: "raft".into(), ..LinkStatus::default() };
         link.address = address.to_owned();
         link.last_error = why.map(str::to_owned);
         world.driver(9).node.set_links(vec![link], 0);

@@ -2,20 +2,10 @@
 //! percentiles, and totals say little about now.
 
 use beachdb_base::Nanos;
+use beachdb_proto::documents::LogSync;
 
 /// How many syncs are kept.
 pub(crate) const SYNCS: usize = 5;
-
-/// One sync of the log, in STATS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
-pub struct LogSync {
-    /// How long it took.
-    pub ns: u64,
-    /// How much it wrote.
-    pub bytes: u64,
-    /// The time since its end.
-    pub age_ms: u64,
-}
 
 /// The end, the duration, and the bytes of each sync, the newest first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -95,8 +95,12 @@ mod tests;
 #[cfg(test)]
 mod trace_tests;
 
+pub use beachdb_proto::documents::{
+    GrantStatus, LinkStatus, LogSync, MemberStatus, MembersStatus, MemoryStatus, PermissionStatus,
+    ProgressStatus, ReplicasStatus, RivalStatus, RoleStatus, TransferStatus, UserStatus,
+    UsersStatus, WaitingStatus,
+};
 pub use cluster::maintenance::{CheckpointStatus, VerifyStatus};
-pub use cluster::{comparison::ReplicasStatus, rivals::RivalStatus};
 pub use config::{Bootstrap, Logins, NodeConfig, Tuning};
 pub use directory::backup::BackupFile;
 pub use directory::import::import_members;
@@ -113,7 +117,6 @@ pub use figures::{Figures, Outcomes, Recent, Tally};
 pub use identity::stored_identity;
 pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, is_cluster_id};
 pub use identity::{ETCD_BLOCKER, has_data_besides};
-pub use last_syncs::LogSync;
 pub use node::Node;
 pub use replica::apply::ReplayStatus;
 pub use replica::apply::conditions::ConditionStats;
@@ -127,14 +130,12 @@ pub use replica::rows::Replicated;
 pub use replica::rows::leases::LeaseStats;
 pub use replica::rows::sessions::{RowError, SessionStats};
 pub use replica::snapshots::receive::SnapshotReceiveCounters;
-pub use replica::snapshots::send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
+pub use replica::snapshots::send::SnapshotSendCounters;
 pub use replica::{descent, handshake};
 pub use requests::admission::service_rate::ServiceRate;
 pub use requests::admission::{BusyCounts, QueueStatus, RequestCounters};
 pub use status::{
-    CertificateExpiry, GrantStatus, LinkStatus, MemberStatus, MembersStatus, MemoryStatus,
-    PermissionStatus, ProgressStatus, ReadStats, ReceiveStatus, RoleStatus, SnapshotStatus,
-    StageDetail, Stats, Status, UserStatus, UsersStatus,
+    CertificateExpiry, ReadStats, ReceiveStatus, SnapshotStatus, StageDetail, Stats, Status,
 };
 pub use types::{
     Action, Admin, EntryOutcome, Event, FEATURE_LEASES, FEATURES, FatalError, Observed, Origin,

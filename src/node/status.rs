@@ -1,20 +1,21 @@
-//! The documents of STATUS, STATS, MEMBERS, and USERS. Their JSON is a stable interface: fields are
-//! added, never renamed or removed, and `schema` counts incompatible changes.
+//! The documents of STATUS and STATS. Their JSON is a stable interface: fields are added, never
+//! renamed or removed, and `schema` counts incompatible changes.
 
-use crate::cluster::comparison::ReplicasStatus;
 use crate::cluster::health::HealthStatus;
-use crate::cluster::rivals::RivalStatus;
 use crate::replica::apply::ReplayStatus;
 use crate::replica::raft::outbox::PeerCounters;
 use crate::replica::snapshots::receive::SnapshotReceiveCounters;
-use crate::replica::snapshots::send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
+use crate::replica::snapshots::send::SnapshotSendCounters;
 use crate::requests::admission::{QueueStatus, RequestCounters};
 use crate::{
     CheckpointStatus, ConditionStats, Outcomes, Recent, SessionStats, Tally, VerifyStatus,
 };
-use beachdb_base::MemberRole;
 use beachdb_base::recorder::TraceRecord;
 use beachdb_base::trace::{StageBuckets, StageSummary};
+use beachdb_proto::documents::{
+    LinkStatus, MemberStatus, MemoryStatus, ReplicasStatus, RivalStatus, TransferStatus,
+    WaitingStatus,
+};
 use beachdb_raft::LogStats;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -146,102 +147,6 @@ pub struct Status {
     pub etcd_flags: bool,
 }
 
-/// The body of MEMBERS: who belongs to the cluster, as far as this node knows.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct MembersStatus {
-    /// 1.
-    pub schema: u32,
-    /// The cluster's name.
-    pub cluster: String,
-    /// The cluster's uid, hexadecimal; `null` while the node belongs to none.
-    pub cluster_uid: Option<String>,
-    /// The node that answers.
-    pub node: u64,
-    /// The leader's number; `null` when none is known.
-    pub leader: Option<u64>,
-    /// The current term.
-    pub term: u64,
-    /// The log entry that set these members; 0: they are the initial members.
-    pub index: u64,
-    /// Whether that entry is committed. Until then, it may be undone.
-    pub committed: bool,
-    /// The node that leadership is being handed to; `null` when it is not.
-    pub transfer_target: Option<u64>,
-    /// Who they are, by node number; empty on a node that waits to be added.
-    pub members: Vec<MemberStatus>,
-}
-
-/// A member of the cluster, for STATUS and MEMBERS.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct MemberStatus {
-    /// Its number.
-    pub node: u64,
-    /// Its incarnation, hexadecimal.
-    pub incarnation: String,
-    /// `voter` or `learner`.
-    pub role: MemberRole,
-    /// Where its peers reach it.
-    pub peer_address: String,
-    /// Where clients reach it.
-    pub client_address: String,
-    /// What the leader knows of it; `null` on other nodes, and for the leader itself.
-    pub progress: Option<ProgressStatus>,
-}
-
-/// A connection that this node dials, for STATUS. It sends messages on it; it receives on those
-/// that others dial.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
-pub struct LinkStatus {
-    /// To which node.
-    pub node: u64,
-    /// `raft`, or `bulk` for pieces of snapshots.
-    pub lane: &'static str,
-    /// The address that is dialed.
-    pub address: String,
-    /// `up`, `greeting`, `connecting`, `resolving`, `waiting` (for the next attempt), or `idle`.
-    pub state: &'static str,
-    /// The incarnation that answered, hexadecimal; `null` while it is not up.
-    pub incarnation: Option<String>,
-    /// Milliseconds since it came up; `null` while it is not.
-    pub connected_ms: Option<u64>,
-    /// Milliseconds since the peer was last heard on it; `null` while it is not up.
-    pub last_heard_ms: Option<u64>,
-    /// The last round trip of a PING; `null` before the first one.
-    pub round_trip_us: Option<u64>,
-    /// Bytes that the peer has not taken yet.
-    pub queued_bytes: u64,
-    /// Whether the peer does not keep up: bytes wait for a second, or messages had to be dropped a
-    /// moment ago.
-    pub slow: bool,
-    /// Messages sent on it since start-up.
-    pub sent: u64,
-    /// Messages dropped because too many bytes waited.
-    pub dropped: u64,
-    /// Attempts that failed since start-up.
-    pub dials_failed: u64,
-    /// Why the last one failed, or the last connection ended; `null` if none did.
-    pub last_error: Option<String>,
-    /// Connections that the node has dialed to this one.
-    pub inbound: u64,
-}
-
-/// What a leader knows of a follower, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub struct ProgressStatus {
-    /// `probe`, `replicate`, or `snapshot`.
-    pub state: &'static str,
-    /// Its log equals the leader's up to here.
-    pub matched: u64,
-    /// The next entry it is sent.
-    pub next: u64,
-    /// The number of appends in flight to it.
-    pub in_flight: u64,
-    /// Whether it may be promoted.
-    pub caught_up: bool,
-    /// Whether it was heard of within an election timeout.
-    pub recent: bool,
-}
-
 /// The snapshots that are being sent or received, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct SnapshotStatus {
@@ -274,17 +179,6 @@ pub struct ReceiveStatus {
     pub written: u64,
     /// Bytes written in the last second, about.
     pub bytes_per_s: u64,
-}
-
-/// Bytes of data in memory, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub struct MemoryStatus {
-    /// Requests in the queue.
-    pub queue_bytes: u64,
-    /// Log entries kept for apply and for reading back.
-    pub log_bytes: u64,
-    /// Memtables, frozen ones included.
-    pub memtable_bytes: u64,
 }
 
 /// When the certificates of the ports expire, in seconds since 1970. The keys are `client` and
@@ -358,77 +252,4 @@ pub struct ReadStats {
 /// The JSON text of a status document.
 pub(crate) fn json(document: &impl Serialize) -> String {
     serde_json::to_string(document).expect("documents have string keys and finite numbers")
-}
-
-/// The body of USERS: users and permissions, as far as the node that answers has applied them.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct UsersStatus {
-    /// 1.
-    pub schema: u32,
-    /// The node that answers.
-    pub node: u64,
-    /// Whether the cluster requires authentication.
-    pub required: bool,
-    /// Whether this node requires it: a flag may override the cluster's setting.
-    pub required_here: bool,
-    /// By name.
-    pub users: Vec<UserStatus>,
-    /// By name; absent if there are none.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub roles: Vec<RoleStatus>,
-}
-
-/// One user, for USERS.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct UserStatus {
-    /// The user's name.
-    pub name: String,
-    /// Whether the user is an admin, who may do everything.
-    pub admin: bool,
-    /// Whether the user has a token.
-    pub token: bool,
-    /// A number that changes with the token; `None` for a password.
-    pub token_id: Option<u32>,
-    /// Whether the user could log in to etcd, after a restore of a snapshot in etcd's format.
-    pub works_in_etcd: bool,
-    /// The name in the user's certificate.
-    pub certificate: Option<String>,
-    /// The permissions of the user, by key prefix.
-    pub grants: Vec<GrantStatus>,
-    /// The names of the user's roles, apart from that of the admins; absent if there are none.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub roles: Vec<String>,
-}
-
-/// One role, for USERS.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct RoleStatus {
-    /// Its name.
-    pub name: String,
-    /// Its permissions, by their first keys.
-    pub permissions: Vec<PermissionStatus>,
-}
-
-/// A permission of a role, for USERS.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct PermissionStatus {
-    /// The first key, as escaped text.
-    pub start: String,
-    /// The first key after the range, as escaped text; empty if there is none.
-    pub end: String,
-    /// Whether the role may read these keys.
-    pub read: bool,
-    /// Whether it may write them.
-    pub write: bool,
-}
-
-/// A grant, for USERS.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct GrantStatus {
-    /// What the keys begin with, as escaped text; empty: all keys.
-    pub prefix: String,
-    /// Whether the user may read these keys.
-    pub read: bool,
-    /// Whether the user may write these keys.
-    pub write: bool,
 }

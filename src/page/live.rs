@@ -8,7 +8,7 @@ use beachdb_base::Nanos;
 use beachdb_doctor::rules::diagnose;
 use beachdb_doctor::survey::{self, Answer, Survey};
 use beachdb_node::Node;
-use beachdb_proto::documents::{Document, Member, Members, Stats, Status};
+use beachdb_proto::documents::{Document, MemberStatus, MembersStatus, Stats, Status};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ struct Report<Status, Stats, Members> {
     at_ms: f64,
 }
 
-type ReadReport = Report<Document<Status>, Document<Stats>, Document<Members>>;
+type ReadReport = Report<Document<Status>, Document<Stats>, Document<MembersStatus>>;
 
 /// The state of a node as JSON: the documents for the doctor, and its part of a frame.
 pub fn report(node: &Node, now: Nanos, records: Records<'_>) -> Vec<u8> {
@@ -47,7 +47,7 @@ pub fn report(node: &Node, now: Nanos, records: Records<'_>) -> Vec<u8> {
 
     let mut part = frame::node(node, now);
     let links = status.links.iter().filter(|link| link.lane == "raft").map(|link| {
-        let state = if link.state != "up" {
+        let state = if !link.is_up() {
             "down"
         } else if link.slow {
             "slow"
@@ -121,7 +121,8 @@ impl Composer {
 
         // 2. Add the other members, with the error of the link to each.
         let own_answer = survey.answers().next().map(|(_, answer)| answer);
-        let is_silent = |member: &&Member| survey.answers().all(|(node, _)| node != member.node);
+        let is_silent =
+            |member: &&MemberStatus| survey.answers().all(|(node, _)| node != member.node);
         let silent = survey.members().iter().filter(is_silent).map(|member| {
             let error = link_error(own_answer, member);
             survey::Node::new(member.client_address.clone(), Some(member.node), Err(error))
@@ -192,7 +193,7 @@ fn add<B>(frame: &mut Frame, survey: &mut Survey, received: &Received<B>, report
 }
 
 /// Why a member has not reported, in the words by which the doctor chooses a remedy.
-fn link_error(own: Option<&Answer>, member: &Member) -> String {
+fn link_error(own: Option<&Answer>, member: &MemberStatus) -> String {
     let mut links = own.and_then(|own| own.status.json()["links"].as_array()).into_iter().flatten();
     let link = links.find(|link| link["node"] == member.node).unwrap_or(&Value::Null);
     let error = match link["state"].as_str() {

@@ -1,20 +1,22 @@
-//! The JSON documents of a node, typed for their readers.
+//! The JSON documents of a node.
 //!
 //! | request | type |
 //! |---|---|
-//! | STATUS, MEMBERS | [`Status`], [`Members`] |
+//! | STATUS, MEMBERS | [`Status`], [`MembersStatus`] |
 //! | STATS | [`Stats`] |
-//! | USERS | [`Users`] |
+//! | USERS | [`UsersStatus`] |
 //! | TRACE | [`SlowLog`], [`Explanation`], [`Clients`] |
 //! | MONITOR | [`Monitor`] |
 //!
-//! `proto-spec/status.md` defines the fields. The types have only those that `beachctl` and etcd's
-//! API use. The node writes the documents from its own types, and a test in `server` compares both.
+//! `proto-spec/status.md` defines the fields. The node writes MEMBERS, USERS, and many parts of
+//! STATUS with the types of this module. The other types have only the fields that `beachctl` uses,
+//! and a test in `server` compares them with what the node writes.
 //!
 //! A reader may be older or newer than the node, so:
 //! - Unknown fields are ignored. [`Document`] keeps them for output.
 //! - A word, such as a role or a state, is a string. A new word is therefore no error.
 //! - A missing figure never becomes 0. It is `None`, or an error if every release writes it.
+//!   Only a figure that no reader uses has `#[serde(default)]`.
 //! - A new field must be an `Option`, or a collection with `#[serde(default)]`.
 
 #![allow(missing_docs, reason = "the specification defines each field")]

@@ -16,7 +16,7 @@
 //! | `watch` | the bodies of WATCH |
 //! | [`lease`] | the bodies of the requests about leases |
 //! | [`regions`] | the reply to REGIONS, and the commands of ADMIN about regions |
-//! | [`documents`] | the JSON of STATUS, STATS, and other replies, typed for readers |
+//! | [`documents`] | the JSON of STATUS, STATS, and other replies |
 //! | [`inline`] | text commands typed into netcat, and their text replies |
 //! | `layout` | the fields of every body, as a table |
 //! | [`explain`] | frames in words and as JSON, for people and tests |

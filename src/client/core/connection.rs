@@ -10,7 +10,7 @@ use crate::ClientOptions;
 use beachdb_base::access::Secret;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_proto::ClusterIdentity;
-use beachdb_proto::documents::Members;
+use beachdb_proto::documents::MembersStatus;
 use beachdb_proto::{
     AuthRequest, ErrorCode, ErrorReply, HelloReply, HelloRequest, PROTOCOL_VERSION, Request,
     Response,
@@ -155,7 +155,7 @@ impl<W: Wire> Connection<W> {
     }
 
     /// Asks for the members. Returns `None` if the node refuses.
-    pub async fn members(&mut self, deadline: Nanos) -> Result<Option<Members>, Broken> {
+    pub async fn members(&mut self, deadline: Nanos) -> Result<Option<MembersStatus>, Broken> {
         match self.ask(&Request::Members, deadline).await? {
             Response::Members(json) => Ok(serde_json::from_str(&json).ok()),
             Response::Error(_) => Ok(None),

@@ -24,7 +24,7 @@ use beachdb_base::query::Query;
 use beachdb_base::{LogIndex, NodeId};
 use beachdb_client::ask_node;
 use beachdb_client::{AdminRequest, Client, ClientError, Effect, ErrorCode};
-use beachdb_proto::documents::{Document, Members, Status};
+use beachdb_proto::documents::{Document, MembersStatus, Status};
 use beachdb_terminal::text::or_dash;
 use std::time::{Duration, Instant};
 
@@ -77,7 +77,7 @@ fn has_role(session: &mut Session, node: NodeId, role: Option<&str>) -> Option<L
 
 /// The MEMBERS document of the leader, or of another node if the leader does not reply. A node that
 /// waits to be added knows no members, so each endpoint is asked until one knows a leader.
-pub(super) fn members(session: &mut Session) -> Result<Document<Members>, Failure> {
+pub(super) fn members(session: &mut Session) -> Result<Document<MembersStatus>, Failure> {
     let client = session.client()?;
     let first = client.endpoint().to_owned();
     let mut document = ask(client)?;
@@ -104,12 +104,12 @@ pub(super) fn members(session: &mut Session) -> Result<Document<Members>, Failur
     }
 }
 
-pub(super) fn ask(client: &mut Client) -> Result<Document<Members>, ClientError> {
+pub(super) fn ask(client: &mut Client) -> Result<Document<MembersStatus>, ClientError> {
     printable::fetch(client, Client::members)
 }
 
 /// The client address of the leader, unless the document is from the leader.
-fn leader_elsewhere(document: &Members) -> Option<String> {
+fn leader_elsewhere(document: &MembersStatus) -> Option<String> {
     let address = &document.member(document.leader?)?.client_address;
     (!document.is_from_leader() && !address.is_empty()).then(|| address.clone())
 }
@@ -199,7 +199,7 @@ enum MemberState {
     LiveVoter,
 }
 
-fn find(document: &Members, node: NodeId) -> MemberState {
+fn find(document: &MembersStatus, node: NodeId) -> MemberState {
     if !document.is_from_leader() {
         return MemberState::Unknown;
     }
@@ -222,7 +222,7 @@ fn members_after_restart(
     session: &mut Session,
     node: NodeId,
     wait: Wait,
-) -> Result<Document<Members>, Failure> {
+) -> Result<Document<MembersStatus>, Failure> {
     let until = Instant::now() + wait.wait;
     loop {
         let document = members(session)?;
@@ -355,7 +355,7 @@ mod tests {
         })
     }
 
-    fn members(role: &str, recent: bool) -> Members {
+    fn members(role: &str, recent: bool) -> MembersStatus {
         serde_json::from_value(document(role, recent)).unwrap()
     }
 

@@ -16,7 +16,7 @@ use beachdb_base::backup::BackupRead;
 use beachdb_client::Effect;
 use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
-use beachdb_proto::documents::{self, Role};
+use beachdb_proto::documents::{self, RoleStatus};
 use beachdb_proto::text;
 use beachdb_proto::text::without_controls;
 use beachdb_terminal::text::or_dash;
@@ -193,7 +193,7 @@ fn check_granted(session: &mut Session, name: &str, prefix: &[u8]) -> Result<(),
     let shown = printable::escaped_text(name.into());
     // The cluster itself refuses an unknown user.
     let Some(user) = document.users.iter().find(|user| user.name == shown) else { return Ok(()) };
-    let is_it = |grant: &documents::Grant| {
+    let is_it = |grant: &documents::GrantStatus| {
         text::unescape(grant.prefix.as_bytes()).is_ok_and(|it| it == prefix)
     };
     if user.grants.iter().any(is_it) {
@@ -235,7 +235,7 @@ fn done(
 }
 
 /// What a user of the USERS document may do, for people; empty: nothing.
-fn may(user: &documents::User) -> String {
+fn may(user: &documents::UserStatus) -> String {
     if user.admin {
         return "everything".to_owned();
     }
@@ -280,7 +280,7 @@ fn list(session: &mut Session) -> Result<(), Failure> {
 }
 
 /// The permissions of a role of the USERS document, for people.
-fn role_may(role: &Role) -> String {
+fn role_may(role: &RoleStatus) -> String {
     let permissions = role.permissions.iter().map(|permission| {
         let rights = Rights { read: permission.read, write: permission.write }.name();
         match (&permission.start, &permission.end) {

@@ -10,7 +10,7 @@ use beachdb_base::access::AccessChange;
 use beachdb_base::region::RegionMap;
 use beachdb_base::{LogIndex, RegionId};
 use beachdb_client::{ClientError, Effect, ErrorCode};
-use beachdb_proto::documents::{Document, Users};
+use beachdb_proto::documents::{Document, UsersStatus};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub(crate) const REPAIR: &str =
     "repeat the last change of each of these users. After a user add, delete the user first";
 
 /// The USERS document of the session's region.
-pub(crate) fn document(session: &mut Session) -> Result<Document<Users>, Failure> {
+pub(crate) fn document(session: &mut Session) -> Result<Document<UsersStatus>, Failure> {
     let text = session.client()?.users()?;
     printable::parse(&text).map_err(|why| Failure::Failed(format!("the reply is {why}")))
 }

@@ -3,7 +3,7 @@
 use super::session::Session;
 use super::survey::Survey;
 use beachdb_base::region::{Region, RegionMap};
-use beachdb_proto::documents::Member;
+use beachdb_proto::documents::MemberStatus;
 
 /// One region, and what its members say.
 pub(crate) struct Look {
@@ -37,12 +37,12 @@ impl Look {
     }
 
     /// The members, as the leader knows them, or else as another member does.
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[MemberStatus] {
         self.survey.members()
     }
 
     /// Whether this member's own replica has answered.
-    pub fn has_replica(&self, member: &Member) -> bool {
+    pub fn has_replica(&self, member: &MemberStatus) -> bool {
         self.survey
             .answers()
             .any(|(node, answer)| member.node == node && member.has_incarnation_of(&answer.status))

@@ -15,6 +15,7 @@ use crate::replica::disk::note::{self, Note};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, ReplicaId, SequenceNumber};
+use beachdb_proto::documents::ReplicasStatus;
 use beachdb_proto::{Digest, Mark};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -47,15 +48,6 @@ pub(crate) struct Comparison {
     others: BTreeMap<ReplicaId, Other>,
     /// The flushed entry and the origin with which the file was last written.
     saved: (LogIndex, LogIndex),
-}
-
-/// The field `replicas` of STATUS.
-#[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub struct ReplicasStatus {
-    /// The members whose replica differs from this one.
-    pub differs_from: Vec<u64>,
-    /// The members that differ from a majority of the voters, perhaps including this node.
-    pub outliers: Vec<u64>,
 }
 
 impl Comparison {

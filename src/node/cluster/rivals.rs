@@ -8,6 +8,7 @@
 
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{ClusterUid, Nanos};
+use beachdb_proto::documents::RivalStatus;
 use std::collections::BTreeMap;
 
 /// A rival counts for this long after its last sign. An inquiry repeats three times in this time.
@@ -16,15 +17,6 @@ const MEMORY_NS: u64 = 35_000_000_000;
 /// The rivals by peer address, each with its cluster and the time of its last sign.
 #[derive(Debug, Default)]
 pub(crate) struct Rivals(BTreeMap<String, (ClusterUid, Nanos)>);
-
-/// A rival in STATUS.
-#[derive(Clone, PartialEq, Debug, serde::Serialize)]
-pub struct RivalStatus {
-    /// Where its peers reach it.
-    pub peer_address: String,
-    /// An older version does not reveal it.
-    pub cluster_uid: Option<String>,
-}
 
 impl Rivals {
     /// Records a sign of a rival. Returns whether it is new.

@@ -3,7 +3,6 @@
 use super::Node;
 use crate::cluster::readiness;
 use crate::replica::Replica;
-use crate::replica::rows::roster::Pending;
 use crate::requests::admission::hello;
 use crate::requests::gates::Gate;
 use crate::status::{EVENTS_SHOWN, json};
@@ -16,6 +15,7 @@ use beachdb_base::{Member, Nanos};
 use beachdb_engine::EngineStats;
 use beachdb_proto::Response;
 use beachdb_proto::Subject;
+use beachdb_proto::documents::RosterEntry;
 use beachdb_raft::LogStore;
 use beachdb_raft::RaftStatus;
 use std::collections::BTreeMap;
@@ -25,7 +25,9 @@ pub(super) fn document(node: &Node, subject: Subject) -> Response {
     match subject {
         Subject::Status => Response::Status(json(&status(node, node.cx.now))),
         Subject::Stats => Response::Stats(json(&stats(node, node.cx.now))),
-        Subject::Members => Response::Members(members_document(replica)),
+        Subject::Members => {
+            Response::Members(json(&MembersStatus { roster: roster(replica), ..members(replica) }))
+        }
         Subject::Users => {
             let users = replica.rows().users().status(replica.id().node, replica.requires_login());
             Response::Users(json(&users))
@@ -163,7 +165,7 @@ pub(super) fn figures(node: &Node, now: Nanos) -> Figures<'_> {
     }
 }
 
-/// Who belongs to the cluster.
+/// Who belongs to the cluster, without the roster.
 pub(super) fn members(replica: &Replica) -> MembersStatus {
     let raft = replica.raft().status();
     MembersStatus {
@@ -177,14 +179,25 @@ pub(super) fn members(replica: &Replica) -> MembersStatus {
         committed: raft.membership_index <= raft.commit,
         transfer_target: raft.transfer.map(|to| to.node.0),
         members: member_status(replica, &raft),
+        roster: Vec::new(),
     }
+}
+
+fn roster(replica: &Replica) -> Vec<RosterEntry> {
+    let entries = replica.rows().roster().entries().map(|(node, entry)| RosterEntry {
+        node: node.0,
+        name: entry.name.clone(),
+        planned_at: if entry.is_planned() { entry.address.clone() } else { String::new() },
+        pending: entry.pending.map(|pending| pending.name().to_owned()),
+    });
+    entries.collect()
 }
 
 fn member_status(replica: &Replica, raft: &RaftStatus) -> Vec<MemberStatus> {
     let progress = |id| {
         let follower = raft.followers.iter().find(|f| f.replica == id)?;
         Some(ProgressStatus {
-            state: follower.state.name(),
+            state: follower.state.name().to_owned(),
             matched: follower.matched.0,
             next: follower.next.0,
             in_flight: follower.in_flight as u64,
@@ -195,7 +208,7 @@ fn member_status(replica: &Replica, raft: &RaftStatus) -> Vec<MemberStatus> {
     let status = |member: Member| MemberStatus {
         node: member.replica.node.0,
         incarnation: format!("{:016x}", member.replica.incarnation),
-        role: member.role,
+        role: member.role.name().to_owned(),
         peer_address: member.peer_address,
         client_address: member.client_address,
         progress: progress(member.replica),
@@ -222,29 +235,4 @@ fn stage_details(stages: &StageStats) -> BTreeMap<&'static str, StageDetail> {
     let detail =
         |stage| StageDetail { summary: stages.summary(stage), buckets: stages.buckets(stage) };
     Stage::ALL.into_iter().map(|stage| (stage.name(), detail(stage))).collect()
-}
-
-/// The reply to MEMBERS: the members, and the roster unless it is empty.
-fn members_document(replica: &Replica) -> String {
-    #[derive(serde::Serialize)]
-    struct Entry<'a> {
-        node: u64,
-        name: &'a str,
-        planned_at: &'a str,
-        pending: Option<Pending>,
-    }
-    #[derive(serde::Serialize)]
-    struct Document<'a> {
-        #[serde(flatten)]
-        members: MembersStatus,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
-        roster: Vec<Entry<'a>>,
-    }
-    let roster = replica.rows().roster().entries().map(|(node, entry)| Entry {
-        node: node.0,
-        name: &entry.name,
-        planned_at: if entry.is_planned() { &entry.address } else { "" },
-        pending: entry.pending,
-    });
-    json(&Document { members: members(replica), roster: roster.collect() })
 }

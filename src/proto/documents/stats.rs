@@ -156,11 +156,14 @@ pub struct Recent {
     pub syncing_ms: Option<u64>,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
+/// One sync of the log, in STATS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct LogSync {
+    /// How long it took.
     pub ns: u64,
+    /// How much it wrote.
     pub bytes: u64,
+    /// The time since its end.
     pub age_ms: u64,
 }
 

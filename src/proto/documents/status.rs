@@ -23,15 +23,15 @@ pub struct Status {
     /// Such as `serving`, `restored`, `conflict`, or `removed`. An older node has none.
     pub state: Option<String>,
     pub health: Option<Health>,
-    pub rivals: Vec<Rival>,
-    pub replicas: Replicas,
+    pub rivals: Vec<RivalStatus>,
+    pub replicas: ReplicasStatus,
     pub ready: bool,
     pub last_seq: Option<u64>,
     pub not_ready_reason: Option<String>,
     /// Empty while the node waits to be added to a cluster.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberStatus>,
     pub snapshots: Snapshots,
-    pub links: Vec<Link>,
+    pub links: Vec<LinkStatus>,
     pub commit: Option<u64>,
     pub applied: Option<u64>,
     pub read_only: Option<String>,
@@ -49,7 +49,7 @@ pub struct Status {
     pub etcd_flags: bool,
     pub queue: Option<Queue>,
     pub log: Option<Log>,
-    pub memory: Option<Memory>,
+    pub memory: Option<MemoryStatus>,
     pub checkpoint: Option<Checkpoint>,
     pub verify: Option<Document<Verify>>,
     pub read_fault: Option<String>,
@@ -59,22 +59,22 @@ pub struct Status {
 }
 
 /// A node of another cluster that clients may take for this one.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
-pub struct Rival {
+pub struct RivalStatus {
+    /// Where its peers reach it.
     pub peer_address: String,
+    /// An older version does not reveal it.
     pub cluster_uid: Option<String>,
 }
 
-/// How the data of a member compares with that of the others.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+/// The field `replicas` of STATUS.
+#[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
-pub struct Replicas {
-    /// The members whose data differs from that of this node.
+pub struct ReplicasStatus {
+    /// The members whose replica differs from this one.
     pub differs_from: Vec<u64>,
-    /// The members whose data differs from that of a majority, perhaps including this node.
+    /// The members that differ from a majority of the voters, perhaps including this node.
     pub outliers: Vec<u64>,
 }
 
@@ -115,31 +115,43 @@ impl Status {
     }
 
     #[must_use]
-    pub fn member(&self, node: u64) -> Option<&Member> {
+    pub fn member(&self, node: u64) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.node == node)
     }
 }
 
-/// The body of MEMBERS.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Members {
+/// The body of MEMBERS: who belongs to the cluster, as far as this node knows.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
+pub struct MembersStatus {
+    /// 1.
+    #[serde(default)]
+    pub schema: u32,
+    /// The cluster's name.
     pub cluster: String,
+    /// The cluster's uid, hexadecimal; `null` while the node belongs to none.
     pub cluster_uid: Option<String>,
-    /// The node that has replied.
+    /// The node that answers.
     pub node: u64,
+    /// The leader's number; `null` when none is known.
     pub leader: Option<u64>,
+    /// The current term.
+    #[serde(default)]
+    pub term: u64,
+    /// The log entry that set these members; 0: they are the initial members.
     pub index: u64,
+    /// Whether that entry is committed. Until then, it may be undone.
     pub committed: bool,
-    pub members: Vec<Member>,
+    /// The node that leadership is being handed to; `null` when it is not.
+    pub transfer_target: Option<u64>,
+    /// Who they are, by node number; empty on a node that waits to be added.
+    pub members: Vec<MemberStatus>,
     /// The names of members, and the changes that wait. Older nodes send none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roster: Vec<RosterEntry>,
 }
 
 /// A member or a planned member in the roster.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct RosterEntry {
     pub node: u64,
     /// Empty if it has none.
@@ -150,7 +162,7 @@ pub struct RosterEntry {
     pub pending: Option<String>,
 }
 
-impl Members {
+impl MembersStatus {
     /// The planned members that have not joined yet.
     pub fn planned(&self) -> impl Iterator<Item = &RosterEntry> {
         // The roster lags behind a change of members until that change is applied.
@@ -167,24 +179,29 @@ impl Members {
     }
 
     #[must_use]
-    pub fn member(&self, node: u64) -> Option<&Member> {
+    pub fn member(&self, node: u64) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.node == node)
     }
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Member {
+/// A member of the cluster, for STATUS and MEMBERS.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
+pub struct MemberStatus {
+    /// Its number.
     pub node: u64,
+    /// Its incarnation, hexadecimal.
     pub incarnation: String,
+    /// `voter` or `learner`.
     pub role: String,
+    /// Where its peers reach it.
     pub peer_address: String,
+    /// Where clients reach it.
     pub client_address: String,
-    /// Only the leader reports this, and only for the other members.
-    pub progress: Option<Progress>,
+    /// What the leader knows of it; `null` on other nodes, and for the leader itself.
+    pub progress: Option<ProgressStatus>,
 }
 
-impl Member {
+impl MemberStatus {
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.role == MemberRole::Voter.name()
@@ -208,12 +225,22 @@ impl Member {
     }
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Progress {
+/// What a leader knows of a follower, for STATUS.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
+pub struct ProgressStatus {
+    /// `probe`, `replicate`, or `snapshot`.
     pub state: String,
+    /// Its log equals the leader's up to here.
     pub matched: u64,
+    /// The next entry it is sent.
+    #[serde(default)]
+    pub next: u64,
+    /// The number of appends in flight to it.
+    #[serde(default)]
+    pub in_flight: u64,
+    /// Whether it may be promoted.
     pub caught_up: bool,
+    /// Whether it was heard of within an election timeout.
     pub recent: bool,
 }
 
@@ -222,38 +249,84 @@ pub struct Progress {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Snapshots {
-    pub sending: Vec<Transfer>,
-    pub waiting: Vec<Document<WaitingTransfer>>,
+    pub sending: Vec<TransferStatus>,
+    pub waiting: Vec<Document<WaitingStatus>>,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Transfer {
+/// A transfer, for STATUS.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
+pub struct TransferStatus {
+    /// To which node.
     pub to: u64,
+    /// The last entry in the snapshot.
+    #[serde(default)]
+    pub index: u64,
+    /// Its size.
     pub bytes: u64,
+    /// How much of it the receiver has written.
     pub acked: u64,
+    /// Bytes sent in the last second, about.
+    #[serde(default)]
+    pub bytes_per_s: u64,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct WaitingTransfer {
+/// A follower that needs a snapshot and is not being sent one, for STATUS.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
+pub struct WaitingStatus {
+    /// Which node.
     pub to: u64,
+    /// Transfers to it that failed in a row.
+    #[serde(default)]
+    pub failures: u32,
+    /// Why the last one did; `null`: it waits for its turn.
     pub reason: Option<String>,
+    /// Milliseconds until the next attempt.
+    #[serde(default)]
+    pub retry_ms: u64,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Link {
+/// A connection that this node dials, for STATUS. It sends messages on it; it receives on those
+/// that others dial.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+pub struct LinkStatus {
+    /// To which node.
     pub node: u64,
+    /// `raft`, or `bulk` for pieces of snapshots.
     pub lane: String,
+    /// The address that is dialed.
+    #[serde(default)]
+    pub address: String,
+    /// `up`, `greeting`, `connecting`, `resolving`, `waiting` (for the next attempt), or `idle`.
     pub state: String,
+    /// The incarnation that answered, hexadecimal; `null` while it is not up.
     pub incarnation: Option<String>,
+    /// Milliseconds since it came up; `null` while it is not.
+    pub connected_ms: Option<u64>,
+    /// Milliseconds since the peer was last heard on it; `null` while it is not up.
+    pub last_heard_ms: Option<u64>,
+    /// The last round trip of a PING; `null` before the first one.
+    pub round_trip_us: Option<u64>,
+    /// Bytes that the peer has not taken yet.
     pub queued_bytes: u64,
+    /// Whether the peer does not keep up: bytes wait for a second, or messages had to be dropped a
+    /// moment ago.
     pub slow: bool,
+    /// Messages sent on it since start-up.
+    #[serde(default)]
+    pub sent: u64,
+    /// Messages dropped because too many bytes waited.
     pub dropped: u64,
+    /// Attempts that failed since start-up.
+    #[serde(default)]
+    pub dials_failed: u64,
+    /// Why the last one failed, or the last connection ended; `null` if none did.
+    pub last_error: Option<String>,
+    /// Connections that the node has dialed to this one.
+    #[serde(default)]
+    pub inbound: u64,
 }
 
-impl Link {
+impl LinkStatus {
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.state == "up"
@@ -290,9 +363,16 @@ pub struct Log {
     pub live_bytes: u64,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Memory {
+/// Bytes of data in memory, for STATUS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
+pub struct MemoryStatus {
+    /// Requests in the queue.
+    #[serde(default)]
+    pub queue_bytes: u64,
+    /// Log entries kept for apply and for reading back.
+    #[serde(default)]
+    pub log_bytes: u64,
+    /// Memtables, frozen ones included.
     pub memtable_bytes: u64,
 }
 

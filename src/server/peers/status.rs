@@ -4,7 +4,7 @@ use super::dialing::{Dial, Peer};
 use super::{Kind, Peers, Socket, Standing};
 use crate::observation::metrics::{Metric, Scrape, etcd, seconds};
 use beachdb_base::{Nanos, NodeId};
-use beachdb_node::LinkStatus;
+use beachdb_proto::documents::LinkStatus;
 use beachdb_proto::peer::Lane;
 
 impl Peers {
@@ -43,9 +43,9 @@ impl Peers {
         let ms = |since: Nanos| now.since(since) / 1_000_000;
         LinkStatus {
             node: node.0,
-            lane: lane.name(),
+            lane: lane.name().to_owned(),
             address: peer.address().to_owned(),
-            state,
+            state: state.to_owned(),
             incarnation: slot.replica.map(|replica| format!("{:016x}", replica.incarnation)),
             connected_ms: up.map(|link| ms(link.since())),
             last_heard_ms: up.map(|link| ms(link.heard_at())),
@@ -89,8 +89,9 @@ impl Peers {
         }
 
         for link in self.status(now).iter().filter(|link| standing.known(NodeId(link.node)) != 0) {
-            let labels = (link.node.into(), link.lane.into());
-            out.of_both(Metric::LinkUp, labels, (link.state == "up").into());
+            let lane = Lane::ALL.into_iter().find(|lane| lane.name() == link.lane);
+            let labels = (link.node.into(), lane.expect("the name of a lane").name().into());
+            out.of_both(Metric::LinkUp, labels, link.is_up().into());
             out.of_both(Metric::LinkQueued, labels, link.queued_bytes);
             out.of_both(Metric::LinkSlow, labels, link.slow.into());
             if let Some(us) = link.round_trip_us {

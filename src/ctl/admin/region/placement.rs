@@ -22,7 +22,7 @@ use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::{LogIndex, NodeId, RegionId};
 use beachdb_client::{AdminRequest, Client, RegionRequest};
-use beachdb_proto::documents::{Document, Member, Members, Status};
+use beachdb_proto::documents::{Document, MemberStatus, MembersStatus, Status};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -106,7 +106,7 @@ fn enter(session: &mut Session, id: RegionId) -> Result<(Vec<Look>, Session), Fa
 fn give_replica(
     there: &mut Session,
     looks: &[Look],
-    members: &Members,
+    members: &MembersStatus,
     args: &Add,
 ) -> Result<(), Failure> {
     let id = RegionId(args.region);
@@ -156,7 +156,7 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
             "node {from} is not a member of region {id}; see beachctl region list"
         )));
     }
-    let votes = |node: NodeId| before.member(node.0).is_some_and(Member::is_voter);
+    let votes = |node: NodeId| before.member(node.0).is_some_and(MemberStatus::is_voter);
     if votes(from) && votes(to) && !args.finish {
         return Err(Failure::Failed(format!(
             "node {to} is a voter of region {id} already, so the region would have one voter less; nothing was changed. To finish an \
@@ -212,7 +212,7 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
 pub(super) fn members_of_leader(
     there: &mut Session,
     region: RegionId,
-) -> Result<Document<Members>, Failure> {
+) -> Result<Document<MembersStatus>, Failure> {
     let until = Instant::now() + REPLICA_PATIENCE;
     loop {
         let document = members(there)?;
@@ -231,7 +231,7 @@ pub(super) fn members_of_leader(
 /// Has a replica delete itself, unless it is among the `members`.
 pub(super) fn drop_replica(
     session: &Session,
-    members: &Members,
+    members: &MembersStatus,
     node: NodeId,
     address: &str,
 ) -> Result<(), Failure> {

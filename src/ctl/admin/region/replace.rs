@@ -26,11 +26,11 @@ use crate::text::output::Failure;
 
 use beachdb_base::{LogIndex, NodeId, RegionId};
 use beachdb_client::AdminRequest;
-use beachdb_proto::documents::{Document, Member, Status};
+use beachdb_proto::documents::{Document, MemberStatus, Status};
 use std::time::Instant;
 
 /// A region that has the node as a member.
-type Place<'a> = (&'a Look, &'a Member);
+type Place<'a> = (&'a Look, &'a MemberStatus);
 
 /// Makes the node a working voter of one of its regions. Returns what [`make_voter`] returns.
 pub(crate) fn first_replica(

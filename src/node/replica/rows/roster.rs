@@ -31,8 +31,7 @@ const PLANNED: u64 = 0;
 const MAX_ENTRIES: usize = 2 * MAX_MEMBERS;
 
 /// A change that the leader still has to make.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Pending {
     /// Add the node.
     Learner = 1,
@@ -42,6 +41,19 @@ pub(crate) enum Pending {
     Remove = 4,
     /// The same as `Voter`, but the node counts in [`Roster::awaits_majority`].
     Initial = 5,
+}
+
+impl Pending {
+    /// The word in MEMBERS.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Learner => "learner",
+            Self::Voter => "voter",
+            Self::Promote => "promote",
+            Self::Remove => "remove",
+            Self::Initial => "initial",
+        }
+    }
 }
 
 /// A member or a planned member.

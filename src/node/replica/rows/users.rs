@@ -16,7 +16,6 @@
 use crate::Logins;
 use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::rows::sessions::RowError;
-use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
 use crate::types::{
     FEATURE_BCRYPT, FEATURE_LOGIN_TOKENS, FEATURE_ROLES, FEATURE_ROSTER, FEATURE_UNICODE_NAMES,
     FEATURE_USERS,
@@ -29,6 +28,9 @@ use beachdb_base::access::{
 use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
 use beachdb_base::region::KeyRange;
 use beachdb_base::{InternalOp, LogIndex};
+use beachdb_proto::documents::{
+    GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus,
+};
 use beachdb_proto::text;
 use beachdb_proto::{ListedUser, UserList};
 use bytes::Bytes;
@@ -423,7 +425,7 @@ impl Users {
             admin: user.admin,
             token: user.token.is_some(),
             token_id: user.token.filter(|it| it.slow_salt().is_none()).map(|it| it.id()),
-            works_in_etcd: user.can_log_in_to_etcd(),
+            works_in_etcd: Some(user.can_log_in_to_etcd()),
             certificate: user.certificate.clone(),
             grants: user.grants.iter().map(grant).collect(),
             roles: roles.of_user(&user.name).map(|(name, _)| name.clone()).collect(),

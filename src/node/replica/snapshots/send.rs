@@ -46,6 +46,7 @@ use beachdb_base::limits::SNAPSHOT_WINDOW_CHUNKS;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::{JobId, Lane};
+use beachdb_proto::documents::{TransferStatus, WaitingStatus};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotOutcome, SnapshotReply};
 use beachdb_raft::{FollowerStatus, ProgressState, Role};
@@ -81,34 +82,6 @@ pub struct SnapshotSendCounters {
     pub bytes: u64,
     /// Times that a transfer went back after a loss.
     pub rewinds: u64,
-}
-
-/// A transfer, for STATUS.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
-pub struct TransferStatus {
-    /// To which node.
-    pub to: u64,
-    /// The last entry in the snapshot.
-    pub index: u64,
-    /// Its size.
-    pub bytes: u64,
-    /// How much of it the receiver has written.
-    pub acked: u64,
-    /// Bytes sent in the last second, about.
-    pub bytes_per_s: u64,
-}
-
-/// A follower that needs a snapshot and is not being sent one, for STATUS.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
-pub struct WaitingStatus {
-    /// Which node.
-    pub to: u64,
-    /// Transfers to it that failed in a row.
-    pub failures: u32,
-    /// Why the last one did; `null`: it waits for its turn.
-    pub reason: Option<String>,
-    /// Milliseconds until the next attempt.
-    pub retry_ms: u64,
 }
 
 struct Transfer {

@@ -184,7 +184,7 @@ fn descriptions_equal_the_documents() {
 
 fn follower(member: &node::MemberStatus) -> node::MemberStatus {
     let progress = node::ProgressStatus {
-        state: "replicate",
+        state: "replicate".into(),
         matched: 1,
         next: 2,
         in_flight: 0,
@@ -214,6 +214,14 @@ fn status_fields_are_written() {
         ms: 1,
     };
     let report = ScrubReport { faults: Vec::from_iter(why()), ..ScrubReport::default() };
+    let link = node::LinkStatus {
+        incarnation: Some("ab".to_owned()),
+        connected_ms: Some(1),
+        last_heard_ms: Some(1),
+        round_trip_us: Some(1),
+        last_error: why(),
+        ..Default::default()
+    };
     let troubled = node::Status {
         region: Some(2),
         formed_ms: Some(5),
@@ -224,7 +232,7 @@ fn status_fields_are_written() {
             waiting: vec![waiting.clone()],
             ..healthy.snapshots.clone()
         },
-        links: vec![node::LinkStatus { incarnation: Some("ab".to_owned()), ..Default::default() }],
+        links: vec![link],
         read_only: why(),
         alarms: vec![1],
         disk_free_bytes: Some(1),
@@ -245,7 +253,7 @@ fn status_fields_are_written() {
     split["replicas"] = json!(ReplicasStatus { differs_from: vec![2], outliers: vec![2] });
     assert_reads::<documents::Status>(&[json!(healthy), json!(troubled), split, cut_off_status()]);
     // STATUS has these as a `Document`, whose JSON does not show the fields of its type.
-    assert_reads::<documents::WaitingTransfer>(&[json!(waiting)]);
+    assert_reads::<documents::WaitingStatus>(&[json!(waiting)]);
     assert_reads::<documents::Verify>(&[json!(troubled.verify)]);
 }
 
@@ -253,8 +261,9 @@ fn status_fields_are_written() {
 #[ignore = "long"]
 fn members_fields_are_written() {
     let mut members = single_node().node.members();
+    members.transfer_target = Some(3);
     members.members.push(follower(&members.members[0]));
-    assert_reads::<documents::Members>(&[json!(members)]);
+    assert_reads::<documents::MembersStatus>(&[json!(members)]);
 }
 
 #[test]
@@ -311,7 +320,7 @@ fn users_fields_are_written() {
         grants: vec![node::GrantStatus { prefix: "a".to_owned(), read: true, write: false }],
         roles: vec!["reader".to_owned()],
         token_id: Some(7),
-        works_in_etcd: false,
+        works_in_etcd: Some(false),
     };
     let permission =
         node::PermissionStatus { start: "a".into(), end: "b".into(), read: true, write: false };
@@ -323,7 +332,7 @@ fn users_fields_are_written() {
         users: vec![user],
         roles: vec![node::RoleStatus { name: "reader".to_owned(), permissions: vec![permission] }],
     };
-    assert_reads::<documents::Users>(&[json!(users)]);
+    assert_reads::<documents::UsersStatus>(&[json!(users)]);
 }
 
 #[test]
