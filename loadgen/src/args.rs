@@ -2,7 +2,7 @@
 //! probe before a run, and the report after it.
 
 use crate::clock::unix_seconds_at;
-use crate::driver::{MAX_SLOTS, Pace, RunSummary, Until};
+use crate::driver::{MAX_SLOTS, Pace, RunSummary};
 use crate::follow::look_up;
 use crate::hlog::hgrm;
 use crate::html;
@@ -10,7 +10,7 @@ use crate::limits;
 use crate::outputs::Output;
 use crate::probe::{self, Beside, Shape};
 use crate::report::{Asked, Report};
-use crate::schedule::Arrivals;
+use crate::schedule::{Arrivals, Until};
 use crate::stats::Recorder;
 use crate::status::say;
 use crate::stop;

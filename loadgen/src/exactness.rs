@@ -10,9 +10,9 @@
 use crate::clock;
 use crate::driver::Pace;
 use crate::ideal::SyncMode;
-use crate::probe::{ProbeOptions, drive, with_ideal, workload};
+use crate::ideal_run::{ProbeOptions, drive, with_ideal, workload};
 use crate::schedule::Arrivals;
-use crate::stats::{self, Percentiles};
+use crate::stats::Percentiles;
 use crate::target::{Beachd, Decoded, Protocol};
 use crate::workload::OpKind;
 use hdrhistogram::Histogram;
@@ -77,7 +77,7 @@ pub fn probe_pacing(options: &ProbeOptions) -> Result<Vec<PacingProbe>, String> 
 
 /// Measures the added latency. All loops take turns, because the speed of the machine varies.
 pub fn probe_overhead(options: &ProbeOptions) -> Result<OverheadProbe, String> {
-    let mut all = [(); 4].map(|()| stats::histogram());
+    let mut all = [(); 4].map(|()| crate::latency::histogram());
     let mut ratios = [Vec::new(), Vec::new()];
     let each = options.duration / OVERHEAD_ROUNDS;
     with_ideal(options, SyncMode::None, 0, 0, |address| {
@@ -128,7 +128,7 @@ fn bare_loop(
     duration: Duration,
     polls: bool,
 ) -> Result<Histogram<u64>, String> {
-    let mut latencies = stats::histogram();
+    let mut latencies = crate::latency::histogram();
     let fail = |e: io::Error| e.to_string();
     let mut stream = TcpStream::connect(address).map_err(fail)?;
     stream.set_nodelay(true).map_err(fail)?;

@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "a raw probe of the machine, outside the library")]
 
 use crate::clock;
-use crate::stats::{self, Percentiles};
+use crate::stats::Percentiles;
 use serde::Serialize;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -92,7 +92,7 @@ pub fn probe(dir: &Path, mode: FileMode, bytes: usize, duration_ns: u64) -> io::
         FileMode::ZeroFilled => LogFile::zero_filled(dir, CAPACITY)?,
     };
     let data = vec![0xb5; bytes];
-    let mut latencies = stats::histogram();
+    let mut latencies = crate::latency::histogram();
     let begin = clock::now();
     let mut before = begin;
     while before - begin < duration_ns {

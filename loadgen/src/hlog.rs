@@ -46,7 +46,7 @@ struct Interval {
 
 impl Default for IntervalLog {
     fn default() -> Self {
-        let present = OpKind::ALL.iter().map(|_| crate::stats::histogram()).collect();
+        let present = OpKind::ALL.iter().map(|_| crate::latency::histogram()).collect();
         Self { second: 0, present, earlier: Vec::new() }
     }
 }
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn hgrm_ends_with_all_operations_and_the_largest() {
-        let mut histogram = crate::stats::histogram();
+        let mut histogram = crate::latency::histogram();
         (1..=1000).for_each(|ms| histogram.saturating_record(ms * 1_000_000));
         let text = hgrm(&histogram);
         let lines: Vec<&str> = text.lines().collect();

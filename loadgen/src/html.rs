@@ -9,9 +9,9 @@ use crate::node_stats::{Event, StageWindow, What};
 use crate::plot::{
     self, Axis, COLORS, Line, Point, Span, escaped, latency_axis, linear_axis, log_us,
 };
+use crate::rate_table::Sweep;
 use crate::report::Report;
 use crate::stats::{Percentiles, Recorder};
-use crate::sweep::Sweep;
 use crate::timeline::Second;
 use crate::workload::OpKind;
 use std::fmt::Write;

@@ -10,7 +10,7 @@
 //!   workload ──▶ spec (files), draw (distributions)
 //!   driver ──▶ stats ──▶ report
 //!   main ──▶ compare ◀── JSON reports
-//!   bin/beach-bench ─┬─▶ probe (exactness) ──▶ files, ideal (followers), driver
+//!   bin/beach-bench ─┬─▶ probe (exactness) ──▶ files, ideal_run ──▶ ideal (followers), driver
 //!                    └─▶ embedded ──▶ beachdb_engine::Db
 //! ```
 
@@ -30,12 +30,15 @@ pub mod followers;
 pub mod hlog;
 pub mod html;
 pub mod ideal;
+pub mod ideal_run;
+pub mod latency;
 pub mod limits;
 pub mod node_stats;
 pub mod others;
 pub mod outputs;
 pub mod plot;
 pub mod probe;
+pub mod rate_table;
 pub mod regions;
 pub mod report;
 pub mod schedule;

@@ -5,7 +5,7 @@
 //! and not the time before it. If a counter is smaller than before, the server was restarted, and
 //! the whole new count is used.
 
-use crate::stats::round_us;
+use crate::latency::round_us;
 use beachdb_base::trace::Stage;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -7,9 +7,9 @@ use crate::check::Verdict;
 use crate::driver::{EndedEarly, Pace, RunSummary, WriteBacks};
 use crate::environment::Environment;
 use crate::probe::{Beside, Row, ServerProbe};
+use crate::rate_table::Sweep;
 use crate::schedule::Arrivals;
 use crate::stats::{Errors, Percentiles, Recorder};
-use crate::sweep::Sweep;
 use crate::timeline::Second;
 use crate::watch::Observations;
 use crate::workload::{Action, Distribution, OpKind, Spec};
@@ -726,7 +726,7 @@ pub(crate) mod tests {
     use crate::files::{FileMode, FileProbe};
     use crate::html;
     use crate::ideal::SyncMode;
-    use crate::stats::{self, ErrorKind};
+    use crate::stats::ErrorKind;
     use crate::workload::Mix;
 
     pub fn asked() -> Asked {
@@ -933,7 +933,7 @@ pub(crate) mod tests {
     /// A machine whose echo takes 10 us and whose ideal takes 100.
     fn probe(at_rate: bool) -> Beside {
         let latency = |us: u64| {
-            let mut latencies = stats::histogram();
+            let mut latencies = crate::latency::histogram();
             latencies.saturating_record(us * 1_000);
             Percentiles::of(&latencies)
         };

@@ -1,4 +1,5 @@
-//! The send times of an open loop. They are fixed before the run and do not depend on the server.
+//! The end of a run, and the send times of an open loop. The send times are fixed before the run
+//! and do not depend on the server.
 //!
 //! Constant arrivals have equal intervals. Poisson arrivals have exponentially distributed
 //! intervals, like requests of many independent users. They arrive in bursts, which cause longer
@@ -6,6 +7,7 @@
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
+use std::ops::Range;
 
 /// How requests of an open loop are spread over time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize)]
@@ -53,6 +55,38 @@ impl Schedule {
                 self.next - (1.0 - unit).ln() * self.spacing
             }
         };
+    }
+}
+
+/// When a run ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Until {
+    /// After each key was written once (preload). Failed writes are retried.
+    Written {
+        /// Keys 0 … keys - 1.
+        keys: u64,
+    },
+    /// After the warm-up and the measured time.
+    Elapsed {
+        /// Length of the warm-up, which is not measured.
+        warmup_ns: u64,
+        /// Length of the measured time.
+        measure_ns: u64,
+    },
+}
+
+impl Until {
+    /// The measured time of a run that begins at `begin`. A run without a fixed end is measured
+    /// from its beginning.
+    #[must_use]
+    pub const fn window(self, begin: u64) -> Range<u64> {
+        match self {
+            Self::Written { .. } => begin..u64::MAX,
+            Self::Elapsed { warmup_ns, measure_ns } => {
+                let measured = begin + warmup_ns;
+                measured..measured + measure_ns
+            }
+        }
     }
 }
 

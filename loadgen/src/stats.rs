@@ -6,20 +6,12 @@
 //! *ended* inside the window. Errors never enter a latency histogram.
 
 use crate::hlog::IntervalLog;
+use crate::latency::{histogram, round_us};
 use crate::timeline::{Second, Timeline};
 use crate::workload::OpKind;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::ops::Range;
-
-/// Longest latency that can be recorded. Longer ones are recorded as this.
-const MAX_LATENCY_NS: u64 = 120_000_000_000;
-
-/// An empty latency histogram in nanoseconds, three significant digits.
-#[must_use]
-pub fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("constant bounds are valid")
-}
 
 /// Why an operation failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -346,11 +338,6 @@ impl Percentiles {
             max_us: round_us(h.max() as f64),
         }
     }
-}
-
-/// Nanoseconds as microseconds with one decimal.
-pub fn round_us(ns: f64) -> f64 {
-    (ns / 100.0).round() / 10.0
 }
 
 #[cfg(test)]

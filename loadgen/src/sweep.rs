@@ -13,12 +13,11 @@
 //! - The report describes the run at the knee, and also contains the sweep.
 
 use crate::driver::{Pace, RunSummary};
+use crate::rate_table::{Step, Sweep};
 use crate::report;
 use crate::schedule::Arrivals;
 use crate::stats::{Percentiles, Recorder};
 use crate::status;
-use serde::Serialize;
-use std::fmt;
 
 /// The highest rate, in tenths of the top.
 const STEPS: u32 = 11;
@@ -34,38 +33,6 @@ pub struct SweepOptions {
     pub arrivals: Arrivals,
     /// Whether to print each rate to stderr.
     pub progress: bool,
-}
-
-/// The run at one rate.
-#[derive(Clone, PartialEq, Debug, Serialize)]
-pub struct Step {
-    /// Scheduled operations per second.
-    pub rate: f64,
-    /// Successful operations per second.
-    pub throughput_ops_s: f64,
-    /// Whether the results can be trusted.
-    pub valid: bool,
-    /// The reasons if they cannot.
-    pub reasons: Vec<String>,
-    /// Latency of all kinds of operations together.
-    pub latency: Percentiles,
-}
-
-impl Step {
-    fn power(&self) -> f64 {
-        self.throughput_ops_s / self.latency.p99_us.max(0.1)
-    }
-}
-
-/// All rates, ascending.
-#[derive(Clone, PartialEq, Debug, Serialize)]
-pub struct Sweep {
-    /// The reference rate: the rates are tenths of it.
-    pub top_ops_s: f64,
-    /// The rate at the knee; `None`: the server could not sustain any rate.
-    pub knee_ops_s: Option<f64>,
-    /// One run each.
-    pub steps: Vec<Step>,
 }
 
 /// Runs the sweep; `drive` does one run. Returns the run at the knee, with the sweep in its
@@ -146,30 +113,6 @@ impl Step {
             reasons,
             latency: Percentiles::of(&recorder.all_latencies()),
         }
-    }
-}
-
-impl fmt::Display for Sweep {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "{:>12}{:>12}{:>12}{:>12}{:>12}{:>12}   all operations, us",
-            "rate op/s", "done op/s", "p50", "p99", "p99.9", "max"
-        )?;
-        for step in &self.steps {
-            let l = &step.latency;
-            let note = match step.valid {
-                _ if self.knee_ops_s == Some(step.rate) => "   <- knee: highest throughput / p99",
-                true => "",
-                false => "   not sustained",
-            };
-            writeln!(
-                f,
-                "{:>12}{:>12}{:>12.1}{:>12.1}{:>12.1}{:>12.1}{note}",
-                step.rate, step.throughput_ops_s, l.p50_us, l.p99_us, l.p999_us, l.max_us
-            )?;
-        }
-        Ok(())
     }
 }
 

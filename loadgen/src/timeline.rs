@@ -3,7 +3,7 @@
 //! An operation belongs to the second in which it ended. So all seconds together contain the
 //! operations that throughput counts.
 
-use crate::stats::{histogram, round_us};
+use crate::latency::{histogram, round_us};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 

@@ -11,8 +11,8 @@
 //! that a server does not return are missing in the report.
 
 use crate::clock;
-use crate::driver::Until;
 use crate::node_stats::{self, Event, Look, NodeStats, StageWindow};
+use crate::schedule::Until;
 use crate::server_process::{ServerProcess, build_of};
 use crate::timeline::Second;
 use beachdb_client::{Client, ClientOptions};

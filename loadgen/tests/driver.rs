@@ -2,10 +2,10 @@
 //! as the right kind.
 #![expect(clippy::disallowed_methods, reason = "fake servers run on threads")]
 
-use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary, Until};
+use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary};
 use beach_loadgen::ideal::{self, IdealOptions, SyncMode};
 use beach_loadgen::limits;
-use beach_loadgen::schedule::Arrivals;
+use beach_loadgen::schedule::{Arrivals, Until};
 use beach_loadgen::stats::{Percentiles, Recorder};
 use beach_loadgen::sweep::{self, SweepOptions};
 use beach_loadgen::target::{self, Beachd, Protocol};

@@ -6,8 +6,9 @@ use beach_loadgen::embedded::{
     self, Beachdb, BenchOptions, BenchResult, BenchWorkload, Compression, EngineOptions, Leave,
 };
 use beach_loadgen::ideal::{self, IdealOptions, SyncMode};
+use beach_loadgen::ideal_run::{KEYS, ProbeOptions};
 use beach_loadgen::outputs::Output;
-use beach_loadgen::probe::{self, ProbeOptions};
+use beach_loadgen::probe;
 use beach_loadgen::status::say;
 use beach_loadgen::workload::{Mix, Workload, WorkloadOptions};
 use beachdb_base::units::{parse_bytes, parse_duration};
@@ -191,7 +192,7 @@ fn main() -> ExitCode {
 fn check_usage(args: &Args) -> Result<(), String> {
     let (keys, key_size, value_size) = match args.command {
         None => (args.num, args.key_size, args.value_size),
-        Some(Command::Probe { key_size, value_size, .. }) => (probe::KEYS, key_size, value_size),
+        Some(Command::Probe { key_size, value_size, .. }) => (KEYS, key_size, value_size),
         Some(Command::Ideal { .. }) => return Ok(()),
     };
     let mix = Mix::Put;

@@ -4,7 +4,7 @@
 //! number of the key, the number of the value, and the sequence number. The facts of a write are
 //! added with the request, those of a read with the reply.
 
-use super::judge::Findings;
+use super::findings::Findings;
 use crate::clock;
 use crate::stamp::Stamp;
 use beachdb_base::batch;

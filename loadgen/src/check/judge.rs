@@ -5,29 +5,11 @@
 //! write that no read saw has no place and needs none. So every key has an ordered list of
 //! versions. Each read must return the last version up to the sequence number at which it read.
 
+use super::findings::Findings;
 use super::history::{FOREIGN, Fact, History, Kind, NO_END, NOTHING, Operation, Outcome};
 use beach_register::{Action, Answer};
 use serde::Serialize;
 use std::fmt;
-
-/// Number of violations that are described in words. All are counted.
-const TOLD_MAX: usize = 10;
-
-/// The violations found.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Findings {
-    count: u64,
-    told: Vec<String>,
-}
-
-impl Findings {
-    pub(super) fn add(&mut self, what: impl FnOnce() -> String) {
-        self.count += 1;
-        if self.told.len() < TOLD_MAX {
-            self.told.push(what());
-        }
-    }
-}
 
 /// The verdict on a run, as in the JSON report.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]

@@ -39,6 +39,7 @@
 //!                                       to `to` (excluded); null: to the last key
 //! ```
 
+mod findings;
 pub mod history;
 pub mod judge;
 

@@ -38,6 +38,7 @@ mod socket;
 
 use crate::clock::{self, Timer};
 use crate::follow::Names;
+use crate::schedule::Until;
 use crate::stats::{ErrorKind, Recorder};
 use crate::status::{clear_progress, progress};
 use crate::target::{Decoded, Outcome, Protocol, Transport};
@@ -49,7 +50,7 @@ use links::connect_somewhere;
 use mio::net::TcpStream;
 use mio::{Events, Poll, Token};
 use run::Run;
-pub use run::{EndedEarly, Pace, RunSummary, Until, WriteBacks};
+pub use run::{EndedEarly, Pace, RunSummary, WriteBacks};
 pub(crate) use socket::Socket;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Read, Write};

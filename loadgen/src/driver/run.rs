@@ -4,13 +4,12 @@ use super::OUTAGE_NS;
 use super::connection::Slot;
 use crate::check::Verdict;
 use crate::clock;
-use crate::schedule::{Arrivals, Schedule};
+use crate::rate_table::Sweep;
+use crate::schedule::{Arrivals, Schedule, Until};
 use crate::stats::{ErrorKind, Recorder};
-use crate::sweep::Sweep;
 use crate::watch::Observations;
 use crate::workload::{Op, OpKind, Workload};
 use std::collections::VecDeque;
-use std::ops::Range;
 
 /// The loop wakes up at most this long before a request is due, so that the wake-up time of a
 /// processor does not delay the request.
@@ -32,38 +31,6 @@ pub enum Pace {
         /// How send times are spread.
         arrivals: Arrivals,
     },
-}
-
-/// When a run ends.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Until {
-    /// After each key was written once (preload). Failed writes are retried.
-    Written {
-        /// Keys 0 … keys - 1.
-        keys: u64,
-    },
-    /// After the warm-up and the measured time.
-    Elapsed {
-        /// Length of the warm-up, which is not measured.
-        warmup_ns: u64,
-        /// Length of the measured time.
-        measure_ns: u64,
-    },
-}
-
-impl Until {
-    /// The measured time of a run that begins at `begin`. A run without a fixed end is measured
-    /// from its beginning.
-    #[must_use]
-    pub const fn window(self, begin: u64) -> Range<u64> {
-        match self {
-            Self::Written { .. } => begin..u64::MAX,
-            Self::Elapsed { warmup_ns, measure_ns } => {
-                let measured = begin + warmup_ns;
-                measured..measured + measure_ns
-            }
-        }
-    }
 }
 
 /// Why a run ended early. Its report covers the time until then.

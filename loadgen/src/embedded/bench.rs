@@ -6,7 +6,7 @@ use super::process::{self, Usage};
 use super::{BenchOptions, BenchResult, BenchWorkload, Leave};
 use crate::clock;
 use crate::files::{self, FileMode};
-use crate::stats::{self, Percentiles};
+use crate::stats::Percentiles;
 use crate::status::say;
 use crate::workload::{Mix, Op, OpKind, Workload, WorkloadOptions};
 use beachdb_base::hash::key_hash;
@@ -450,7 +450,7 @@ struct Timer {
 impl Timer {
     fn start() -> Self {
         let now = clock::now();
-        Self { begin: now, last: now, latencies: stats::histogram() }
+        Self { begin: now, last: now, latencies: crate::latency::histogram() }
     }
 
     fn lap(&mut self) {

@@ -1,34 +1,11 @@
 //! The operations of a workload as calls of etcd's API. Each request is a framed gRPC body.
 
-use super::rpc::{framed, unframed};
+use super::rpc::{Method, framed, unframed};
 use beachdb_etcd::messages::{
     Empty, HeaderResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
-
-/// A method of etcd's API.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Method {
-    Put,
-    Range,
-    Txn,
-    Status,
-}
-
-impl Method {
-    /// All methods, in the order of their numbers.
-    pub const ALL: [Self; 4] = [Self::Put, Self::Range, Self::Txn, Self::Status];
-
-    pub const fn path(self) -> &'static str {
-        match self {
-            Self::Put => "/etcdserverpb.KV/Put",
-            Self::Range => "/etcdserverpb.KV/Range",
-            Self::Txn => "/etcdserverpb.KV/Txn",
-            Self::Status => "/etcdserverpb.Maintenance/Status",
-        }
-    }
-}
 
 /// A request for the ids of the member and of its leader.
 #[must_use]

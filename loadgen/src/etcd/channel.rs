@@ -3,8 +3,7 @@
 //! `h2` reads and writes two buffers, and the driver moves their bytes. No runtime is needed: the
 //! channel polls the connection when bytes arrive or leave, and a call when `h2` has woken it.
 
-use super::calls::Method;
-use super::rpc::{self, Failure};
+use super::rpc::{self, Failure, Method};
 use crate::clock;
 use crate::target::Transport;
 use bytes::{Buf, Bytes, BytesMut};

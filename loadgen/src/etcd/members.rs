@@ -1,8 +1,8 @@
 //! The calls before a run: the status of each endpoint, and the existing keys.
 
-use super::calls::{self, Method};
+use super::calls;
 use super::channel::{Channel, Event};
-use super::rpc::{self, Failure};
+use super::rpc::{self, Failure, Method};
 use crate::clock;
 use crate::driver::{DriverOptions, Socket};
 use crate::target::Transport;

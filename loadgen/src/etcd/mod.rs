@@ -23,11 +23,10 @@ use crate::target::{Decoded, Outcome, Protocol};
 use crate::workload::{Op, OpKind, Workload};
 use beachdb_etcd::messages::StatusResponse;
 use bytes::Bytes;
-use calls::Method;
 use channel::{Channel, Event};
 use members::Members;
 pub(crate) use members::{scan, unless_pending};
-use rpc::Failure;
+use rpc::{Failure, Method};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 

@@ -11,7 +11,6 @@
 //! Calls have no `grpc-timeout`, because etcd would need a timer for each request. etcd's own
 //! benchmark tool does not send it either.
 
-use super::calls::Method;
 use crate::stats::ErrorKind;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
@@ -197,6 +196,29 @@ fn check_status(headers: &HeaderMap) -> Result<(), Failure> {
         Ok(0) => Ok(()),
         Ok(code) => Err(Failure::Status { code, message: text("grpc-message").into() }),
         Err(_) => Err(Failure::Proto("a response without a grpc-status".into())),
+    }
+}
+
+/// A method of etcd's API.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Method {
+    Put,
+    Range,
+    Txn,
+    Status,
+}
+
+impl Method {
+    /// All methods, in the order of their numbers.
+    pub const ALL: [Self; 4] = [Self::Put, Self::Range, Self::Txn, Self::Status];
+
+    pub const fn path(self) -> &'static str {
+        match self {
+            Self::Put => "/etcdserverpb.KV/Put",
+            Self::Range => "/etcdserverpb.KV/Range",
+            Self::Txn => "/etcdserverpb.KV/Txn",
+            Self::Status => "/etcdserverpb.Maintenance/Status",
+        }
     }
 }
 

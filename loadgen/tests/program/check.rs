@@ -6,7 +6,8 @@ mod server;
 
 use beach_loadgen::check::judge::judge;
 use beach_loadgen::check::{Checked, History, Verdict};
-use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary, Until};
+use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary};
+use beach_loadgen::schedule::Until;
 use beach_loadgen::sessions::Sessions;
 use beach_loadgen::stats::Recorder;
 use beach_loadgen::target::{Beachd, Protocol};

@@ -1,9 +1,9 @@
 //! Runs the load generator against a new etcd with temporary data and a free port. The tests are
 //! skipped with a message if etcd is not installed (`apt-get install etcd-server`).
 
-use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary, Until};
+use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary};
 use beach_loadgen::etcd;
-use beach_loadgen::schedule::Arrivals;
+use beach_loadgen::schedule::{Arrivals, Until};
 use beach_loadgen::stats::Recorder;
 use beach_loadgen::workload::{Keys, Mix, OpKind, Workload, WorkloadOptions};
 use beachdb_client::TlsArgs;
