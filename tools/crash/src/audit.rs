@@ -3,9 +3,9 @@
 //! - A copy whose log was cut or removed is refused, or has all synced data.
 //! - After all keys of a copy are deleted, its files shrink to a bound that no history affects.
 
-use super::cycle::PATIENCE;
-use super::engine::{SEGMENT_BYTES, options};
+use super::db_options::{SEGMENT_BYTES, options};
 use super::process::{copy_dir, remove_dir};
+use super::target::PATIENCE;
 use super::workload::Content;
 use beachdb_base::batch::WriteBatch;
 use beachdb_engine::{Db, DbError, DbOptions, WriteOptions};

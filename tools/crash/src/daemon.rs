@@ -3,13 +3,13 @@
 //! name of this program (`daemon`), on a [`StrikingDisk`](super::strike).
 
 use super::Plant;
-use super::cycle::{End, Ending, PATIENCE, Target, feed_and_kill};
 use super::ground::Ground;
 use super::oracle::{Oracle, Violation};
 use super::pipe::Message;
 use super::plan::Plan;
 use super::process::{Process, failed, own_program, sibling_program};
 use super::strike::Strike;
+use super::target::{End, Ending, PATIENCE, Target, feed_and_kill};
 use super::workload::{Content, Workload, agree};
 use super::writer::{Outcome, Writer};
 use beachdb_base::planted::PRESENT;

@@ -2,27 +2,25 @@
 //! reports on its standard output, mostly without a sync, which must survive a kill too; another
 //! one scans. Both are this program under hidden names (`worker`, `dump`).
 
-use super::cycle::{End, Ending, PATIENCE, Target, feed_and_kill};
+use super::db_options::options;
 use super::ground::Ground;
 use super::oracle::{Oracle, Violation};
 use super::pipe::Message;
 use super::plan::Plan;
 use super::process::{Process, failed, own_program};
 use super::strike::Strike;
+use super::target::{End, Ending, PATIENCE, Target, feed_and_kill};
 use super::workload::{Content, Workload, agree, digest};
 use super::writer::{Outcome, Writer};
 use super::{Plant, audit};
 use beachdb_base::batch::WriteBatch;
-use beachdb_engine::db::{Db, DbOptions, Effect, WriteOptions};
-use beachdb_env::{Disk, Env, os};
+use beachdb_engine::db::{Db, Effect, WriteOptions};
+use beachdb_env::{Disk, os};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
-
-/// The size of a log segment.
-pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The embedded engine.
 #[derive(Clone, Debug)]
@@ -110,16 +108,6 @@ impl Target for EngineTarget {
         drop(process);
         drop(reader.join());
         Ok(content)
-    }
-}
-
-/// Small, so that a few hundred writes flush and fill segments.
-pub(super) fn options(disk: Arc<dyn Disk>) -> DbOptions {
-    DbOptions {
-        env: Some(Env { disk, ..os::env() }),
-        memtable_bytes: 512 << 10,
-        segment_bytes: SEGMENT_BYTES,
-        ..DbOptions::default()
     }
 }
 

@@ -1,25 +1,12 @@
 //! [`Ground`]: where a target keeps its files, and what a crash takes along.
 
 use super::oracle::Violation;
-use super::plan::Plan;
+use super::plan::{Mode, Plan};
 use super::power::{FileSystem, Volume};
 use super::process::{Process, copy_dir, failed, remove_dir};
 use super::strike::Strike;
-use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};
-
-/// The kind of crash.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Mode {
-    /// Kill the process (kill -9)
-    #[default]
-    Kill,
-    /// Lose all unsynced data, as in a power failure. Uses a separate file system; needs root
-    Power,
-}
 
 /// The place of the database's files, and the way in which a crash affects them.
 #[derive(Debug)]

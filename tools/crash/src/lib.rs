@@ -40,6 +40,7 @@ pub mod artifact;
 mod audit;
 pub mod cycle;
 pub mod daemon;
+mod db_options;
 pub mod engine;
 pub mod ground;
 pub mod oracle;
@@ -52,13 +53,14 @@ pub mod power;
 pub mod process;
 pub mod strike;
 mod sys;
+pub mod target;
 pub mod workload;
 pub mod writer;
 
 pub use sys::stop_when_asked;
 
 use clap::ValueEnum;
-use ground::Mode;
+use plan::Mode;
 use point::Point;
 use power::FileSystem;
 use serde::{Deserialize, Serialize};

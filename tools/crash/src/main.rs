@@ -3,8 +3,8 @@
 #![expect(clippy::disallowed_methods, reason = "an entry point chooses its seed and directory")]
 
 use beach_crash::cycle::{self, Summary};
-use beach_crash::ground::Mode;
 use beach_crash::oracle::Violation;
+use beach_crash::plan::Mode;
 use beach_crash::point::Point;
 use beach_crash::power::FileSystem;
 use beach_crash::strike::Strike;

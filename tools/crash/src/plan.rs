@@ -1,9 +1,9 @@
 //! [`Plan`]: the moment and the kind of the crash of a cycle.
 
-use super::ground::Mode;
 use super::point::Point;
 use super::{RunOptions, TargetKind};
 use beachdb_env::sim::SimRandom;
+use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -115,6 +115,17 @@ impl fmt::Display for Plan {
             When::AtPoint { point, pass } => write!(f, "{what} at {point}, pass {pass}"),
         }
     }
+}
+
+/// The kind of crash.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mode {
+    /// Kill the process (kill -9)
+    #[default]
+    Kill,
+    /// Lose all unsynced data, as in a power failure. Uses a separate file system; needs root
+    Power,
 }
 
 #[cfg(test)]

@@ -6,8 +6,8 @@
 //! the data of files that are being written back. So `SegmentDirNotSynced`, `TableDirNotSynced`,
 //! `CheckpointDirNotSynced`, and `TableNotSynced` are the simulator's, too.
 
-use super::ground::Mode;
 use super::oracle::Violation;
+use super::plan::Mode;
 use super::point::Point;
 use super::process::failed;
 use super::{RunOptions, TargetKind, cycle};
