@@ -73,7 +73,6 @@ mod cleanups;
 pub(crate) mod client;
 mod driver;
 mod lease;
-mod line;
 mod lock;
 mod pump;
 pub(crate) mod runtime;

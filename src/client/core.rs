@@ -17,7 +17,7 @@
 //! | `call`, `deadline` | Attempts, retries, and their time |
 //! | `keys`, `session`, `scan`, `watch` | Reads and writes |
 //! | `lease`, `keeper`, `tenure` | Leases and their renewals |
-//! | `lock`, `queue`, `election` | Locks and elections |
+//! | `lock`, `place`, `queue`, `election` | Locks and elections |
 //!
 //! Invariant: no code here reads a clock, touches a socket, or starts a thread.
 
@@ -36,6 +36,7 @@ mod leader;
 pub(crate) mod lease;
 pub(crate) mod lineage;
 pub(crate) mod lock;
+pub(crate) mod place;
 mod queue;
 pub(crate) mod route;
 pub(crate) mod scan;

@@ -30,7 +30,8 @@
 
 use crate::blocking::{Blocking, block_on};
 use crate::core::lease::KeptLease;
-use crate::core::lock::{Contest, Place};
+use crate::core::lock::Contest;
+use crate::core::place::Place;
 use crate::{Client, ClientError, Lease};
 use beachdb_base::txn::Compare;
 use std::time::Duration;

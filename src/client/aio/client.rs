@@ -1,8 +1,7 @@
 //! [`Client`]: the handle of the async client, with its reads and writes.
 
 use super::call::Call;
-use super::driver::Tasks;
-use super::line::Line;
+use super::driver::{Line, Tasks};
 use super::runtime::{Runtime, Tokio};
 use super::session::Sessions;
 use crate::core::Caller;

@@ -1,21 +1,37 @@
-//! [`Tasks`]: the driver of the async client. Its callers are tasks that share a [`Line`].
+//! [`Tasks`]: the driver of the async client. Its callers are tasks that share a [`Line`],
+//! which is a route and a connection.
+//!
+//! Each caller applies the core's rules to its own copy of the line. The line only serializes the
+//! results.
+//!
+//! ```text
+//!  follow: copy the line ─► an attempt ─► publish: the copy replaces the line,
+//!                                         unless another caller has moved the line since
+//! ```
+//!
+//! Invariants:
+//! - If many calls fail on one connection, the line moves once.
+//! - The timeout of a short attempt does not move the line.
+//! - There is at most one search for a node. It has a task and a deadline of its own, so a call
+//!   that is short or canceled cannot keep the client from connecting.
 
 use super::cleanups::Cleanups;
-use super::line::Line;
-use super::pump::Stream;
+use super::pump::{Pump, Stream};
 use super::runtime::Runtime;
 use super::wire::SharedWire;
-use crate::ClientOptions;
 use crate::core::call::Attempt;
 use crate::core::connect::Subject;
-use crate::core::connection::Broken;
-use crate::core::deadline::{attempt_time, connect_deadline, handshake_deadline};
+use crate::core::connection::{Broken, Connection};
+use crate::core::deadline::{attempt_time, connect_deadline, handshake_deadline, with_grace};
+use crate::core::route::Route;
 use crate::core::{Addresses, Caller, Driver};
+use crate::{ClientOptions, locked};
 use beachdb_base::Nanos;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::SetOnce;
 
 #[derive(Clone, Debug)]
 pub(super) struct Tasks {
@@ -66,7 +82,10 @@ impl Driver for Tasks {
         let limit = handshake_deadline(self.now(), options, deadline);
         match self.until(limit, Stream::open(socket, endpoint, options.tls.as_ref())).await {
             Some(Ok(stream)) => {
-                Ok(SharedWire::start(&self.runtime, stream, attempt_time(options.timeout)))
+                let (wire, requests) =
+                    SharedWire::new(&self.runtime, attempt_time(options.timeout));
+                self.runtime.spawn(Box::pin(Pump::new(requests, stream).run()));
+                Ok(wire)
             }
             Some(Err(e)) => Err(Broken::Io(e.to_string())),
             None => Err(Broken::Silent("the TLS handshake timed out".into())),
@@ -118,5 +137,155 @@ impl Driver for Tasks {
             Some(line) => line.connect(caller, deadline).await,
             None => caller.search(subject, deadline).await,
         }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Line(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    position: Position,
+    search: Option<Arc<Search>>,
+    /// Why the last search has failed.
+    failure: Option<String>,
+}
+
+/// How a search has ended.
+type Search = SetOnce<(Position, Result<(), Attempt>)>;
+
+/// The fields of a [`Caller`] that determine its node.
+#[derive(Clone, Debug)]
+struct Position {
+    /// It begins at 1, and grows when the connection changes or a search ends.
+    moves: u64,
+    route: Route,
+    connection: Option<Connection<SharedWire>>,
+    unreachable_since: Option<Nanos>,
+    next_leader_check: Nanos,
+}
+
+impl Position {
+    fn of(caller: &Caller<Tasks>, moves: u64) -> Self {
+        Self {
+            moves,
+            route: caller.route.clone(),
+            connection: caller.connection.clone(),
+            unreachable_since: caller.unreachable_since,
+            next_leader_check: caller.next_leader_check,
+        }
+    }
+
+    fn copy_to(&self, caller: &mut Caller<Tasks>) {
+        caller.seen_move = self.moves;
+        caller.route.follow(&self.route);
+        caller.connection.clone_from(&self.connection);
+        caller.unreachable_since = self.unreachable_since;
+        caller.next_leader_check = self.next_leader_check;
+    }
+}
+
+impl Line {
+    pub fn new(route: Route) -> Arc<Self> {
+        let position = Position {
+            moves: 1,
+            route,
+            connection: None,
+            unreachable_since: None,
+            next_leader_check: Nanos::ZERO,
+        };
+        Arc::new(Self(Mutex::new(State { position, search: None, failure: None })))
+    }
+
+    /// Another line, which begins at the same node.
+    pub fn fork(&self) -> Arc<Self> {
+        let route = &locked(&self.0).position.route;
+        Self::new(route.fork(route.next()))
+    }
+
+    /// Why the last search has failed, unless it has found a node.
+    pub fn failure(&self) -> Option<String> {
+        locked(&self.0).failure.clone()
+    }
+
+    /// The number of requests that the node has not answered, including those of canceled calls.
+    pub fn in_flight(&self) -> usize {
+        let connection = &locked(&self.0).position.connection;
+        connection.as_ref().map_or(0, |connection| connection.wire.in_flight())
+    }
+
+    pub fn follow(&self, caller: &mut Caller<Tasks>) {
+        let position = &locked(&self.0).position;
+        if caller.seen_move != position.moves {
+            position.copy_to(caller);
+        }
+    }
+
+    pub fn publish(&self, caller: &mut Caller<Tasks>) {
+        let position = &mut locked(&self.0).position;
+        if caller.seen_move != position.moves {
+            return;
+        }
+
+        // Only a search makes a connection, so the caller has the line's connection or none.
+        let has_left = position.connection.is_some() && caller.connection.is_none();
+        caller.seen_move += u64::from(has_left);
+        caller.next_leader_check = caller.next_leader_check.max(position.next_leader_check);
+        position.next_leader_check = caller.next_leader_check;
+        if has_left || position.route != caller.route {
+            *position = Position::of(caller, caller.seen_move);
+        }
+    }
+
+    /// Gives the caller a connection, or the reason why the search has found none.
+    pub async fn connect(
+        self: &Arc<Self>,
+        caller: &mut Caller<Tasks>,
+        deadline: Nanos,
+    ) -> Result<(), Attempt> {
+        self.publish(caller);
+        let Some(search) = self.join_search(caller) else { return Ok(()) };
+
+        let time = caller.left(deadline);
+        let Some((position, outcome)) =
+            caller.driver.until(with_grace(deadline), search.wait()).await
+        else {
+            let (endpoints, ms) = (caller.route.given().join(", "), time.as_millis());
+            return Err(Attempt::NotSent(format!("{endpoints}: no connection within {ms} ms")));
+        };
+        position.copy_to(caller);
+        outcome.clone()
+    }
+
+    /// Starts a search unless one is running. Returns `None` if the line has a connection.
+    fn join_search(self: &Arc<Self>, caller: &mut Caller<Tasks>) -> Option<Arc<Search>> {
+        let mut state = locked(&self.0);
+        state.position.copy_to(caller);
+        if caller.connection.is_some() || state.search.is_some() {
+            return state.search.clone();
+        }
+
+        let search = Arc::clone(state.search.insert(Arc::default()));
+        let mut searcher = caller.sibling();
+        searcher.driver = searcher.driver.alone();
+        state.position.copy_to(&mut searcher);
+        drop(state);
+
+        caller.driver.runtime.spawn(Box::pin(Arc::clone(self).search(searcher)));
+        Some(search)
+    }
+
+    async fn search(self: Arc<Self>, mut searcher: Caller<Tasks>) {
+        let deadline = searcher.after(searcher.options.timeout);
+        let outcome = searcher.search(Subject::Cluster, deadline).await;
+
+        let mut state = locked(&self.0);
+        state.position = Position::of(&searcher, state.position.moves + 1);
+        state.failure = match &outcome {
+            Err(Attempt::NotSent(cause) | Attempt::Busy(cause)) => Some(cause.clone()),
+            _ => None,
+        };
+        let search = state.search.take().expect("only this task ends the search");
+        search.set((state.position.clone(), outcome)).expect("a search ends once");
     }
 }

@@ -4,7 +4,8 @@ use super::driver::Tasks;
 use super::{Client, Lease};
 use crate::core::keys::Write;
 use crate::core::lease::KeptLease;
-use crate::core::lock::{Contest, Place};
+use crate::core::lock::Contest;
+use crate::core::place::Place;
 use crate::{ClientError, Compare, TxnResult};
 use std::time::Duration;
 

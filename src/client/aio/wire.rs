@@ -9,7 +9,6 @@
 //!   takes its frame back, so only the pump's batch can outlive its calls.
 //! - The connection closes when its last user has left it.
 
-use super::pump::{Pump, Stream};
 use super::runtime::Runtime;
 use crate::core::call::is_timeout;
 use crate::core::connection::{Broken, Unanswered};
@@ -74,12 +73,12 @@ pub(super) enum Work {
 }
 
 impl SharedWire {
-    pub fn start(runtime: &Arc<dyn Runtime>, stream: Stream, patience: Duration) -> Self {
+    /// A wire, and the requests that its pump must serve.
+    pub fn new(runtime: &Arc<dyn Runtime>, patience: Duration) -> (Self, Arc<Requests>) {
         let (last_id, state) = Default::default();
         let requests =
             Arc::new(Requests { runtime: Arc::clone(runtime), patience, last_id, state });
-        runtime.spawn(Box::pin(Pump::new(Arc::clone(&requests), stream).run()));
-        Self(Arc::new(Users(requests)))
+        (Self(Arc::new(Users(Arc::clone(&requests)))), requests)
     }
 
     pub fn in_flight(&self) -> usize {

@@ -2,7 +2,7 @@
 
 use super::home::Home;
 use super::keeper::{Keeper, Slot};
-use super::lock::Place;
+use super::place::Place;
 use super::signal::Signal;
 use super::tenure::{LeaseState, Tenure};
 use super::{Caller, Driver};
