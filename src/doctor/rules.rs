@@ -10,8 +10,9 @@ mod etcd_flags;
 mod logins;
 mod network;
 mod pauses;
+mod slow_disks;
 mod splits;
-pub(crate) mod states;
+mod states;
 mod syncs;
 
 use super::{Finding, Level};
@@ -19,8 +20,9 @@ use crate::error_texts::{self, Silence};
 use crate::survey::{Answer, Survey, grouped, time};
 use beachdb_proto::documents::{CertificateExpiry, LinkStatus, MemberStatus, RosterEntry, Stalls};
 use beachdb_terminal::text::{or_dash, size};
+use slow_disks::slow_disks;
 use std::collections::{BTreeMap, BTreeSet};
-use syncs::{large_writes, log_syncs, slow_disks};
+use syncs::{large_writes, log_syncs};
 
 /// Log entries that a follower may lack.
 const LAG_ENTRIES: u64 = 1_000;
@@ -596,14 +598,14 @@ fn refused(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
 /// It runs and serves nothing.
 fn not_ready(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let reason = answer.status.not_ready_reason.as_deref()?;
-    if answer.status.data_dir_lost.is_some() || states::is_out_of_service(answer) {
+    if answer.status.data_dir_lost.is_some() || answer.is_out_of_service() {
         return None;
     }
-    if pauses::is_resuming(answer) && answer.status.state.as_deref() == Some("unhealthy") {
+    if network::is_resuming(answer) && answer.status.state.as_deref() == Some("unhealthy") {
         return None;
     }
     let is_explained = leader(survey).is_some()
-        || pauses::is_resuming(answer)
+        || network::is_resuming(answer)
         || network::is_cut_from_leader(survey, node)
         || directories::all_wait_to_join(survey)
         || survey.leader().is_some() && directories::is_without_data(survey, node, answer);
@@ -959,7 +961,7 @@ fn snapshots(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
 fn links(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     // Other rules report an end that is silent or was just paused.
     let is_explained = |to: u64| match survey.answers().find(|(other, _)| *other == to) {
-        Some((_, other)) => pauses::is_resuming(other) || pauses::is_resuming(answer),
+        Some((_, other)) => network::is_resuming(other) || network::is_resuming(answer),
         None => network::has_gone_silent(answer, to),
     };
     let slow = answer.status.links.iter().find(|link| link.slow && !is_explained(link.node))?;
@@ -980,7 +982,7 @@ fn mixed_clusters(survey: &Survey) -> Option<Finding> {
     let clusters: BTreeSet<String> = survey
         .answers()
         .filter(|(node, answer)| !directories::is_without_data(survey, *node, answer))
-        .filter(|(_, answer)| !states::is_out_of_service(answer))
+        .filter(|(_, answer)| !answer.is_out_of_service())
         .map(|(_, a)| {
             let [name, uid] = [&a.status.cluster, &a.status.cluster_uid]
                 .map(|part| part.as_deref().unwrap_or("null"));

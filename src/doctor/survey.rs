@@ -1,6 +1,5 @@
 //! [`Survey`]: the documents of all nodes of a cluster, and their changes since an earlier survey.
 
-use crate::rules::states::is_out_of_service;
 use beachdb_base::trace::Stage;
 use beachdb_proto::documents::{
     Clients, Document, MemberStatus, MembersStatus, Stats, Status, UsersStatus,
@@ -97,7 +96,7 @@ impl Survey {
     pub fn leader(&self) -> Option<(u64, &Answer)> {
         let leaders = self
             .answers()
-            .filter(|(_, answer)| answer.status.is_leader() && !is_out_of_service(answer));
+            .filter(|(_, answer)| answer.status.is_leader() && !answer.is_out_of_service());
         leaders.max_by_key(|(_, answer)| answer.status.term)
     }
 
@@ -175,6 +174,16 @@ impl Node {
 }
 
 impl Answer {
+    /// The time since the node's last pause has ended.
+    pub(crate) fn resumed_ms(&self) -> Option<u64> {
+        self.status.health.as_ref()?.resumed_ms
+    }
+
+    /// Whether the node serves only its status.
+    pub(crate) fn is_out_of_service(&self) -> bool {
+        matches!(self.status.state.as_deref(), Some("conflict" | "removed"))
+    }
+
     /// How much a counter of STATS grew since the earlier look, or since the node's start when
     /// there was none.
     #[must_use]

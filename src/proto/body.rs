@@ -6,8 +6,12 @@
 //! must be zero (`Reader::zero`), so that every message has exactly one encoding.
 
 use beachdb_base::SequenceNumber;
+use beachdb_base::limits::MAX_KEY_BYTES;
 use byteorder::{BigEndian, ByteOrder};
 use bytes::Bytes;
+
+/// Longest start, end, or resume key of a scan: the successor of the longest key.
+pub const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
 
 /// What is wrong with a body, and where.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

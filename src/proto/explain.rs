@@ -16,10 +16,11 @@ use super::frame::{
     self, CrcPolicy, Decoded, FLAG_EXPLAIN, FLAG_NO_CRC, FLAG_STALE, FrameHeader, HEADER_BYTES,
     KNOWN_FLAGS,
 };
+use super::peer::opcode::opcode_name;
 use super::peer::{self, PeerOpcode};
 use super::request::Request;
 use super::response::Response;
-use super::{CONNECTION_OPCODE, Opcode, REPLY_BIT, layout, text};
+use super::{REPLY_BIT, layout, text};
 use beachdb_base::access::{AccessChange, AccessEntry, SECRET, VERIFIER_BYTES};
 use beachdb_base::batch::BatchRef;
 use bytes::Bytes;
@@ -132,20 +133,6 @@ impl<'a> Rows<'a> {
                 .expect("writing to a String cannot fail");
         }
         self.at += len;
-    }
-}
-
-/// What an opcode's byte is called, `GET request`, `GET reply`, or `peer APPEND`.
-#[must_use]
-pub(crate) fn opcode_name(byte: u8) -> String {
-    if let Some((opcode, reply)) = PeerOpcode::of_frame(byte) {
-        return format!("peer {}", opcode.frame_name(reply));
-    }
-    let kind = if byte & REPLY_BIT == 0 { "request" } else { "reply" };
-    match (byte, Opcode::from_u8(byte & !REPLY_BIT)) {
-        (_, Some(opcode)) => format!("{} {kind}", opcode.name()),
-        (b, None) if b == CONNECTION_OPCODE | REPLY_BIT => "connection error".to_owned(),
-        (b, None) => format!("unknown opcode {b:#04x} ({kind})"),
     }
 }
 

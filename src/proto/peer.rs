@@ -27,6 +27,7 @@
 mod decode;
 mod encode;
 pub(crate) mod notice;
+pub(crate) mod opcode;
 pub(crate) mod pulse;
 mod report;
 pub(crate) mod survey;
@@ -38,6 +39,7 @@ mod tests;
 
 pub use decode::decode;
 pub use encode::encode;
+pub use opcode::PeerOpcode;
 pub use report::ReportFrame;
 
 use super::body::BodyError;
@@ -54,9 +56,6 @@ pub(crate) const MAX_PEER_TEXT_BYTES: usize = 255;
 pub const MAX_PROPOSED_BATCHES: usize = 4_096;
 /// Most refusals in one reply to PROPOSE.
 pub const MAX_REFUSALS: usize = 256;
-/// The first opcode of peers; those below are clients'.
-pub(crate) const FIRST_PEER_OPCODE: u8 = 0x40;
-
 // `frame` knows one version.
 const _: () = assert!(PEER_PROTOCOL_VERSION == PROTOCOL_VERSION);
 
@@ -76,99 +75,6 @@ const PROPOSE_BYTES: usize = 32;
 const PROPOSE_REPLY_BYTES: usize = 48;
 const REFUSAL_BYTES: usize = 16;
 pub(super) const FLAG_BLANK: u8 = 1;
-
-opcodes! {
-    /// What a peer frame is. Its byte is the frame's opcode; the replies to HELLO and PING have
-    /// [`REPLY_BIT`] added.
-    PeerOpcode {
-        /// The first frame from the node that opened the connection.
-        Hello = 0x40 "HELLO";
-        /// See [`Body::PreVote`].
-        PreVote = 0x41 "PRE_VOTE";
-        /// See [`Body::PreVoteReply`].
-        PreVoteReply = 0x42 "PRE_VOTE_REPLY";
-        /// See [`Body::Vote`].
-        Vote = 0x43 "VOTE";
-        /// See [`Body::VoteReply`].
-        VoteReply = 0x44 "VOTE_REPLY";
-        /// See [`Body::Append`].
-        Append = 0x45 "APPEND";
-        /// See [`Body::AppendReply`].
-        AppendReply = 0x46 "APPEND_REPLY";
-        /// See [`Body::ReadIndex`].
-        ReadIndex = 0x47 "READ_INDEX";
-        /// See [`Body::ReadIndexReply`].
-        ReadIndexReply = 0x48 "READ_INDEX_REPLY";
-        /// See [`Body::Snapshot`].
-        Snapshot = 0x49 "SNAPSHOT";
-        /// See [`Body::SnapshotReply`].
-        SnapshotReply = 0x4a "SNAPSHOT_REPLY";
-        /// See [`Body::TransferNow`].
-        TransferNow = 0x4b "TRANSFER_NOW";
-        /// See [`PeerFrame::Begin`].
-        Begin = 0x4c "BEGIN";
-        /// Is the connection alive?
-        Ping = 0x4d "PING";
-        /// See [`PeerFrame::Cluster`].
-        Cluster = 0x4e "CLUSTER";
-        /// See [`Body::Propose`].
-        Propose = 0x4f "PROPOSE";
-        /// See [`Body::ProposeReply`].
-        ProposeReply = 0x50 "PROPOSE_REPLY";
-    }
-}
-
-impl PeerOpcode {
-    /// The opcode for a frame's byte without [`REPLY_BIT`]; `None` for one this version does not
-    /// know.
-    #[must_use]
-    pub fn from_u8(byte: u8) -> Option<Self> {
-        Self::ALL.get(usize::from(byte.checked_sub(FIRST_PEER_OPCODE)?)).copied()
-    }
-
-    /// What a frame with this opcode byte is, and whether it is a reply: HELLO and PING have one of
-    /// their own.
-    #[must_use]
-    pub fn of_frame(byte: u8) -> Option<(Self, bool)> {
-        let opcode = Self::from_u8(byte & !REPLY_BIT)?;
-        let reply = byte & REPLY_BIT != 0;
-        (!reply || matches!(opcode, Self::Hello | Self::Ping)).then_some((opcode, reply))
-    }
-
-    const fn of_message(body: &Body) -> Self {
-        match body {
-            Body::PreVote { .. } => Self::PreVote,
-            Body::PreVoteReply { .. } => Self::PreVoteReply,
-            Body::Vote { .. } => Self::Vote,
-            Body::VoteReply { .. } => Self::VoteReply,
-            Body::Append(_) => Self::Append,
-            Body::AppendReply(_) => Self::AppendReply,
-            Body::ReadIndex { .. } => Self::ReadIndex,
-            Body::ReadIndexReply { .. } => Self::ReadIndexReply,
-            Body::Snapshot(_) => Self::Snapshot,
-            Body::SnapshotReply(_) => Self::SnapshotReply,
-            Body::TransferNow => Self::TransferNow,
-            Body::Propose(_) => Self::Propose,
-            Body::ProposeReply(_) => Self::ProposeReply,
-        }
-    }
-
-    /// The name of a frame with it.
-    #[must_use]
-    pub(crate) const fn frame_name(self, reply: bool) -> &'static str {
-        match (self, reply) {
-            (Self::Hello, true) => "HELLO reply",
-            (Self::Ping, true) => "PING reply",
-            _ => self.name(),
-        }
-    }
-
-    /// Whether its frames carry a term.
-    #[must_use]
-    pub const fn has_term(self) -> bool {
-        !matches!(self, Self::Hello | Self::Begin | Self::Ping | Self::Cluster)
-    }
-}
 
 /// What a connection is for: heartbeats never wait behind a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

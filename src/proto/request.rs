@@ -2,13 +2,13 @@
 //! `proto-spec/client.md`.
 
 use super::auth::AuthRequest;
-use super::body::Fault;
+use super::body::{Fault, MAX_BOUND_BYTES};
 use super::error::{Effect, ErrorCode, ErrorReply};
 use super::frame::{self, EncodeTooLarge, FrameHeader};
 use super::lease::LeaseRequest;
 use super::monitor::MonitorRequest;
 use super::multi_get::{MultiGetRequest, RequestFault, check_key};
-use super::peer::PeerOpcode;
+use super::peer::opcode::PeerOpcode;
 use super::regions::RegionRequest;
 use super::trace::TraceRequest;
 use super::{Opcode, PROTOCOL_VERSION, watch};
@@ -25,8 +25,6 @@ use byteorder::{BigEndian, ByteOrder};
 
 /// Longest client name or cluster id in a HELLO.
 pub const MAX_NAME_BYTES: usize = 255;
-/// Longest start, end, or resume key of a scan: the successor of the longest key.
-pub const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
 
 const SCAN_KEYS_ONLY: u16 = 0x0001;
 const SCAN_PREFIX: u16 = 0x0002;
@@ -502,7 +500,11 @@ impl<'a> Request<'a> {
             Opcode::Auth => AuthRequest::decode(body).map(Self::Auth).map_err(bad),
             Opcode::Trace => TraceRequest::decode(body).map(Self::Trace).map_err(bad),
             Opcode::Monitor => MonitorRequest::decode(body).map(Self::Monitor).map_err(bad),
-            Opcode::Watch => watch::decode_request(body).map_err(bad),
+            Opcode::Watch => {
+                let (from, wait_ms, max_bytes, start, end) =
+                    watch::decode_request(body).map_err(bad)?;
+                Ok(Self::Watch { from, wait_ms, max_bytes, start, end })
+            }
             Opcode::LeaseGrant
             | Opcode::LeaseRevoke
             | Opcode::LeaseRenew

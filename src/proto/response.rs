@@ -1,12 +1,12 @@
 //! Reply bodies, encoded and decoded by hand. Their fields: `layout/client.rs`; worked hex:
 //! `proto-spec/client.md`.
 
-use super::body::{BodyError, Reader, padding, put_padded, put_u64s};
+use super::body::{BodyError, MAX_BOUND_BYTES, Reader, padding, put_padded, put_u64s};
 use super::error::{ConditionFailed, Effect, ErrorCode, ErrorReply};
 use super::frame::{self, FLAG_EXPLAIN, FLAG_STALE, FrameHeader};
 use super::lease::LeaseReply;
 use super::multi_get::MultiGetReply;
-use super::request::{MAX_BOUND_BYTES, MAX_NAME_BYTES};
+use super::request::MAX_NAME_BYTES;
 use super::{CONNECTION_OPCODE, Opcode, REPLY_BIT, watch};
 use beachdb_base::batch::BatchError;
 use beachdb_base::change::Changes;
@@ -347,7 +347,9 @@ impl Response {
                 Opcode::Put | Opcode::Delete | Opcode::Write | Opcode::Admin | Opcode::LeaseRevoke,
             ) => decode_written(&r),
             Some(Opcode::Txn) => decode_txn(&r).map(Self::Txn),
-            Some(Opcode::Watch) => watch::decode_reply(&r),
+            Some(Opcode::Watch) => {
+                watch::decode_reply(&r).map(|(floor, changes)| Self::Changes { floor, changes })
+            }
             Some(
                 Opcode::LeaseGrant | Opcode::LeaseRenew | Opcode::LeaseGet | Opcode::LeaseList,
             ) => LeaseReply::decode(&r).map(Self::Leases),

@@ -2,9 +2,7 @@
 //!
 //! Their fields: `layout/client.rs`. The changes themselves: [`beachdb_base::change`].
 
-use super::body::{BodyError, Fault, Reader, put_u64s};
-use super::request::{MAX_BOUND_BYTES, Request};
-use super::response::Response;
+use super::body::{BodyError, Fault, MAX_BOUND_BYTES, Reader, put_u64s};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{self, Changes};
 use byteorder::{BigEndian, ByteOrder};
@@ -12,7 +10,7 @@ use byteorder::{BigEndian, ByteOrder};
 const REQUEST_FIXED_BYTES: usize = 24;
 const REPLY_FIXED_BYTES: usize = 24;
 
-/// The fields of [`Request::Watch`], in order.
+/// The fields of [`Request::Watch`](crate::Request::Watch), in order.
 pub(super) type Fields<'a> = (SequenceNumber, u32, u32, &'a [u8], &'a [u8]);
 
 pub(super) fn encode_request(out: &mut Vec<u8>, fields: Fields<'_>) {
@@ -27,7 +25,7 @@ pub(super) fn encode_request(out: &mut Vec<u8>, fields: Fields<'_>) {
     out.extend_from_slice(end);
 }
 
-pub(super) fn decode_request(body: &[u8]) -> Result<Request<'_>, Fault> {
+pub(super) fn decode_request(body: &[u8]) -> Result<Fields<'_>, Fault> {
     let Some((fixed, keys)) = body.split_first_chunk::<REQUEST_FIXED_BYTES>() else {
         return Err(("body length", 0, "at least 24", body.len()));
     };
@@ -57,7 +55,7 @@ pub(super) fn decode_request(body: &[u8]) -> Result<Request<'_>, Fault> {
     }
     let wait_ms = BigEndian::read_u32(&fixed[8..12]);
     let max_bytes = BigEndian::read_u32(&fixed[12..16]);
-    Ok(Request::Watch { from: SequenceNumber(from), wait_ms, max_bytes, start, end })
+    Ok((SequenceNumber(from), wait_ms, max_bytes, start, end))
 }
 
 pub(super) fn encode_reply(out: &mut Vec<u8>, floor: SequenceNumber, found: &Changes) {
@@ -67,7 +65,8 @@ pub(super) fn encode_reply(out: &mut Vec<u8>, floor: SequenceNumber, found: &Cha
     change::encode(&found.changes, out);
 }
 
-pub(super) fn decode_reply(r: &Reader<'_>) -> Result<Response, BodyError> {
+/// Returns the floor of the history, and the changes.
+pub(super) fn decode_reply(r: &Reader<'_>) -> Result<(SequenceNumber, Changes), BodyError> {
     r.len_at_least(REPLY_FIXED_BYTES, "at least 24")?;
     let through = r.seq(0, "through")?;
     let floor = r.seq(8, "floor")?;
@@ -80,13 +79,13 @@ pub(super) fn decode_reply(r: &Reader<'_>) -> Result<Response, BodyError> {
     if let Some(last) = changes.last().filter(|last| last.seq > through) {
         return Err(r.bad("through", 0, "at least that of the last change", last.seq.0));
     }
-    Ok(Response::Changes { floor, changes: Changes { changes, through } })
+    Ok((floor, Changes { changes, through }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ErrorCode, Opcode};
+    use crate::{ErrorCode, Opcode, Request};
 
     fn request(from: u64, start: &[u8], end: &[u8]) -> Vec<u8> {
         let mut body = Vec::new();

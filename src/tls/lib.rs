@@ -7,6 +7,7 @@
 //! | [`ClientTls`] | The configuration of a client |
 //! | [`Session`] | One connection: plaintext in and out, with bounded buffers |
 //! | `names` | The names in a certificate |
+//! | `verifier` | Checks a client's certificate |
 //! | `policy` | Further limits on versions, ciphers, and names |
 //! | `issue` | Creates a CA and certificates |
 //! | `explain` | The wording of errors |
@@ -37,6 +38,7 @@ mod revocations;
 mod session;
 #[cfg(test)]
 mod tests;
+mod verifier;
 
 pub use client::ClientTls;
 pub use explain::explain;
@@ -48,7 +50,6 @@ pub use policy::{AllowedNames, Policy, check_cipher_suite};
 
 use beachdb_base::hash::key_hash;
 use beachdb_env::{Disk, IoError};
-use names::ClientVerifier;
 use pem::{bad, read_certificates, read_key, read_revocations};
 use refusal::RefusedName;
 use rustls::crypto::{CryptoProvider, ring};
@@ -59,6 +60,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use verifier::ClientVerifier;
 use webpki::KeyUsage;
 
 /// The default name in the certificates of nodes.

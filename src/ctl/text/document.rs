@@ -6,7 +6,7 @@
 //! | the text itself, if it is UTF-8 | `text` | `key_text` |
 //! | the bytes | `base64` | `key_base64` |
 
-use super::bytes::show;
+use super::escapes::show;
 use super::readable;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -54,6 +54,7 @@ mod tests {
             include_str!("directories.rs"),
             include_str!("network.rs"),
             include_str!("pauses.rs"),
+            include_str!("slow_disks.rs"),
             include_str!("splits.rs"),
             include_str!("states.rs"),
             include_str!("syncs.rs"),

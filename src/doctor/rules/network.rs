@@ -3,7 +3,7 @@
 //! Each member measures its links. The bad links of one kind make one finding, which names the node
 //! that they have in common, if there is one.
 
-use super::{finding, has_new_directory, named, pauses};
+use super::{finding, has_new_directory, named};
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level};
 use beachdb_proto::documents::PeerHealth;
@@ -39,7 +39,7 @@ fn measured(answer: &Answer, other: u64) -> Option<&PeerHealth> {
 }
 
 /// A link of this node is cut after this time without a reply.
-pub(super) fn cut_limit_ms(answer: &Answer) -> u64 {
+fn cut_limit_ms(answer: &Answer) -> u64 {
     let pulse_ms = answer.status.health.as_ref().map_or(0, |it| it.pulse_ms);
     CUT_MS.max(CUT_PULSES.saturating_mul(pulse_ms))
 }
@@ -58,7 +58,7 @@ fn links(survey: &Survey) -> Links {
     let members = || {
         survey
             .answers()
-            .filter(|(node, it)| !has_new_directory(survey, *node, it) && !pauses::is_resuming(it))
+            .filter(|(node, it)| !has_new_directory(survey, *node, it) && !is_resuming(it))
     };
     let mut links = Links::new();
     for (a, at_a) in members() {
@@ -161,6 +161,11 @@ pub(super) fn throttled(_: &Survey, node: u64, answer: &Answer) -> Option<Findin
             .seen(format!("half of its recent timers were late by {delay_ms} ms or more"))
             .todo("check its CPU limit (nr_throttled in the cgroup's cpu.stat), and the steal time and load of its machine"),
     )
+}
+
+/// Whether the node's last pause is so recent that its links may not work yet.
+pub(super) fn is_resuming(answer: &Answer) -> bool {
+    answer.resumed_ms().is_some_and(|ms| ms < cut_limit_ms(answer))
 }
 
 #[cfg(test)]

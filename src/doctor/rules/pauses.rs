@@ -1,21 +1,12 @@
 //! The rule about a process or a machine that was paused.
 //!
 //! A pause prolongs whatever the node and its peers were timing, so it looks like a fault of the
-//! disk or the network. The other rules use this module to ignore such measurements.
+//! disk or the network. The other rules ignore such measurements.
 
-use super::{finding, network};
+use super::finding;
+use super::network::is_resuming;
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level};
-
-/// The time since the node's last pause has ended.
-pub(super) fn resumed_ms(answer: &Answer) -> Option<u64> {
-    answer.status.health.as_ref()?.resumed_ms
-}
-
-/// Whether the node's last pause is so recent that its links may not work yet.
-pub(super) fn is_resuming(answer: &Answer) -> bool {
-    resumed_ms(answer).is_some_and(|ms| ms < network::cut_limit_ms(answer))
-}
 
 pub(super) fn stood_still(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let times = answer.stats.recent.as_ref()?.stood_still;
@@ -30,7 +21,7 @@ pub(super) fn stood_still(survey: &Survey, node: u64, answer: &Answer) -> Option
 
     let what = format!("node {node} was paused for half a second or more");
     let mut seen = format!("pauses in the last 15 minutes: {times}");
-    if let Some(ms) = resumed_ms(answer) {
+    if let Some(ms) = answer.resumed_ms() {
         seen = format!("{seen}; the last one ended {} ago", time(ms.saturating_mul(1_000_000)));
     }
     let todo = "check whether its process was stopped, or whether its machine was paused or migrated, swaps, or shares its processors with other \

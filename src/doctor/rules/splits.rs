@@ -1,7 +1,6 @@
 //! The rules about data that has split: a second cluster, and replicas that differ.
 
 use super::finding;
-use super::states::is_out_of_service;
 use crate::survey::Survey;
 use crate::{Finding, Level};
 use std::collections::BTreeSet;
@@ -10,7 +9,7 @@ use std::collections::BTreeSet;
 pub(super) fn rivals(survey: &Survey) -> Option<Finding> {
     let mut nodes = Vec::new();
     let mut rivals = BTreeSet::new();
-    for (node, answer) in survey.answers().filter(|(_, answer)| !is_out_of_service(answer)) {
+    for (node, answer) in survey.answers().filter(|(_, answer)| !answer.is_out_of_service()) {
         for rival in &answer.status.rivals {
             let uid = rival.cluster_uid.as_deref().unwrap_or("unknown");
             rivals.insert(format!("the node at {} has the uid {uid}", rival.peer_address));

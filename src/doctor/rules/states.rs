@@ -5,11 +5,6 @@ use crate::survey::{Answer, Survey};
 use crate::{Finding, Level};
 use beachdb_base::new_history::NewHistory;
 
-/// Whether the node serves only its status.
-pub(crate) fn is_out_of_service(answer: &Answer) -> bool {
-    matches!(answer.status.state.as_deref(), Some("conflict" | "removed"))
-}
-
 /// The node's own reason has the commands, because only the node knows its directory.
 pub(super) fn out_of_service(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let state = answer.status.state.as_deref()?;

@@ -1,18 +1,14 @@
 //! The rules about the time that a sync of the log takes.
 
-use super::{clients, finding, pauses};
+use super::{finding, network};
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level};
 use beachdb_base::trace::Stage;
 use beachdb_proto::documents;
 use beachdb_terminal::text::size;
 
-/// A disk is slow if its log sync takes at least this long, and this many times as long as that of
-/// the fastest other disk.
-const SLOW_SYNC_NS: u64 = 10_000_000;
-const SLOW_SYNC_FACTOR: u64 = 5;
 /// A disk with this log sync is slow even if all others are the same.
-const SLOW_SYNC_ALL_NS: u64 = 50_000_000;
+pub(super) const SLOW_SYNC_ALL_NS: u64 = 50_000_000;
 /// The minimum number of log syncs to judge a disk.
 const SYNCS: u64 = 20;
 /// With fewer syncs than this, the p99 would be one or two samples, so the p90 is used.
@@ -34,15 +30,15 @@ const HEALTHY_BYTES_PER_S: f64 = 20e6;
 
 /// One of a node's last syncs.
 pub(super) struct LogSync {
-    ns: u64,
+    pub ns: u64,
     bytes: u64,
     is_recent: bool,
     is_large: bool,
 }
 
 /// The last syncs that have begun after the node's last pause.
-fn last_syncs(answer: &Answer) -> impl Iterator<Item = LogSync> {
-    let resumed_ms = pauses::resumed_ms(answer).unwrap_or(u64::MAX);
+pub(super) fn last_syncs(answer: &Answer) -> impl Iterator<Item = LogSync> {
+    let resumed_ms = answer.resumed_ms().unwrap_or(u64::MAX);
     let all = answer.stats.recent.iter().flat_map(|recent| recent.syncs.iter().flatten());
     all.filter(move |sync| sync.age_ms.saturating_add(sync.ns / 1_000_000) < resumed_ms).map(
         |sync| {
@@ -86,13 +82,13 @@ pub(super) struct SyncTime {
     pub figure: String,
     pub ns: u64,
     /// How urgent it is if the disk is slow.
-    level: Level,
+    pub level: Level,
 }
 
 /// `None`: the syncs say nothing about the disk.
 pub(super) fn log_syncs(answer: &Answer) -> Option<SyncTime> {
     let syncing_ms = answer.stats.recent.as_ref().and_then(|recent| recent.syncing_ms);
-    let resumed_ms = pauses::resumed_ms(answer).unwrap_or(u64::MAX);
+    let resumed_ms = answer.resumed_ms().unwrap_or(u64::MAX);
     let hanging = syncing_ms.map(|ms| ms.min(resumed_ms)).filter(|ms| *ms >= HANGING_SYNC_MS);
     let urgent = hanging
         .map(|ms| ("still running after", ms * 1_000_000))
@@ -133,56 +129,10 @@ fn percentile(answer: &Answer) -> Option<(String, u64)> {
     }
 }
 
-/// The time to sync the log, which every write waits for on a majority.
-pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
-    let all: Vec<(u64, SyncTime)> =
-        survey.answers().filter_map(|(node, answer)| Some((node, log_syncs(answer)?))).collect();
-    let leader = survey.leader().map(|(node, _)| node);
-    let mut found = Vec::new();
-    for (node, SyncTime { figure, ns, level }) in &all {
-        let node = *node;
-        let ns = *ns;
-        let others: Vec<(u64, u64)> = all
-            .iter()
-            .filter(|(other, _)| *other != node)
-            .map(|(other, syncs)| (*other, syncs.ns))
-            .collect();
-        let best = others.iter().map(|(_, ns)| *ns).min();
-        let others_last = survey.answers().filter(|(other, _)| *other != node);
-        let best = best.or_else(|| {
-            others_last.filter_map(|(_, answer)| Some(last_syncs(answer).next()?.ns)).min()
-        });
-        let alone = ns >= SLOW_SYNC_NS && best.is_some_and(|best| ns >= best * SLOW_SYNC_FACTOR);
-        if !alone && ns < SLOW_SYNC_ALL_NS {
-            continue;
-        }
-        let compared: Vec<String> =
-            others.iter().map(|(other, ns)| format!("node {other}: {}", time(*ns))).collect();
-        let compared = if compared.is_empty() {
-            "no other node to compare".to_owned()
-        } else {
-            compared.join(", ")
-        };
-        let todo = if clients::is_flooded(survey) {
-            "first reduce the load that doctor reports, because it may be the cause. Then run doctor again"
-        } else if leader == Some(node) && alone {
-            "transfer leadership to another node (beachctl transfer-leader). Then find out what else uses this disk, or replace it"
-        } else {
-            "find out what else uses this disk, or replace it. Writes wait for the disks of a majority"
-        };
-        found.push(
-            finding("slow_disk", *level, &[node], format!("node {node}'s disk is slow"))
-                .seen(format!("log sync {figure} {} ({compared})", time(ns)))
-                .todo(todo),
-        );
-    }
-    found
-}
-
 /// A disk that stalls from time to time is often fast when doctor looks.
 pub(super) fn stalled_recently(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let longest_ms = answer.status.health.as_ref()?.longest_sync_ms;
-    if longest_ms < HANGING_SYNC_MS || is_disk_urgent(answer) || pauses::is_resuming(answer) {
+    if longest_ms < HANGING_SYNC_MS || is_disk_urgent(answer) || network::is_resuming(answer) {
         return None;
     }
     Some(

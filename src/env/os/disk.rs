@@ -24,9 +24,9 @@
 //! It does not retry a failed sync (pitfall 19), cache anything, or detect a quota before a write
 //! exceeds it.
 
+use super::file_system::{error, statvfs};
 use super::held_dir::OsHeldDir;
-use crate::{DirEntry, Disk, File, HeldDir, IoError, IoResult, LockGuard, OpenMode};
-use nix::sys::statvfs::{FsFlags, Statvfs};
+use crate::{DirEntry, Disk, File, HeldDir, IoResult, LockGuard, OpenMode};
 #[cfg(target_os = "linux")]
 use nix::{errno::Errno, fcntl};
 use std::collections::BTreeMap;
@@ -89,15 +89,6 @@ impl OsDisk {
         let readers = (mode & 0o044) >> 2;
         Self { rights: OWNER | (readers * 0o7) }
     }
-}
-
-pub(super) fn error(
-    op: &'static str,
-    path: &Path,
-    offset: Option<u64>,
-    source: io::Error,
-) -> IoError {
-    IoError { op, path: path.to_path_buf(), offset, source }
 }
 
 /// Retries `open` while no descriptor is available, for up to [`DESCRIPTOR_WAIT`]. That is safe
@@ -329,16 +320,6 @@ impl Disk for OsDisk {
         let named = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         fs::canonicalize(named).unwrap_or_else(|_| path.to_path_buf())
     }
-}
-
-/// The statistics of the file system that holds `path`.
-fn statvfs(path: &Path) -> IoResult<Statvfs> {
-    nix::sys::statvfs::statvfs(path).map_err(|e| error("statvfs", path, None, e.into()))
-}
-
-/// Whether `path` is read-only for every process.
-pub(super) fn is_read_only(path: &Path) -> IoResult<bool> {
-    Ok(statvfs(path)?.flags().contains(FsFlags::ST_RDONLY))
 }
 
 impl OsDisk {

@@ -4,7 +4,7 @@
 //! Each check reads the inode numbers of both the open directory and its path, because some file
 //! systems renumber inodes over time.
 
-use super::disk::{error, is_read_only};
+use super::file_system::{error, is_read_only};
 use super::platform;
 use crate::{DirFate, HeldDir, IoResult};
 use std::fs::{self, File, Metadata};

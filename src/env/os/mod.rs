@@ -14,6 +14,7 @@
 mod allocator;
 mod backlog;
 mod disk;
+mod file_system;
 mod guest_disk;
 mod held_dir;
 #[cfg(feature = "full")]

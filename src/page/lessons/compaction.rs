@@ -1,6 +1,5 @@
 //! The lesson in which compactions drop old versions and tombstones.
 
-use super::picture::Picture;
 use super::store::Store;
 use crate::replay::Recording;
 use beachdb_base::SequenceNumber;
@@ -36,7 +35,7 @@ fn fill(store: &mut Store) -> SequenceNumber {
 
 fn merge(store: &mut Store, snapshot: SequenceNumber) {
     assert!(store.engine.start_compaction());
-    let mut picture = Picture::of(store);
+    let mut picture = store.picture();
     let running = store.engine.stats().compaction.expect("a compaction has started");
     assert_eq!(running.inputs, picture.sstables.len() as u64);
     for sstable in &mut picture.sstables {
@@ -45,7 +44,7 @@ fn merge(store: &mut Store, snapshot: SequenceNumber) {
     store.show(&picture, "Level 0 has reached its limit, which is two sstables here and four by default. The policy picks both, and the sstable of level 6 that overlaps them.");
 
     store.run_jobs();
-    let mut picture = Picture::of(store);
+    let mut picture = store.picture();
     assert_eq!(picture.mark_dropped(), ["crab@1", "eel@2", "eel@7"]);
     store.show(&picture, "A job merges the inputs into a new file. It drops crab@1 and eel@2, which no reader can see. It also drops the tombstone eel@7, because no deeper level can have a version to hide.");
 
@@ -55,18 +54,18 @@ fn merge(store: &mut Store, snapshot: SequenceNumber) {
     store.show(&picture, "The job keeps crab@5 and gull@3, because the snapshot still reads them. It must then keep the tombstone gull@9 too, or gull would reappear for all other readers.");
 
     store.run_jobs();
-    assert_eq!(Picture::of(store).levels(), [None, None, None, Some(6)]);
+    assert_eq!(store.picture().levels(), [None, None, None, Some(6)]);
     store.say(&[], "One synced edit of the manifest removes the three inputs and adds the output. After a crash, the database has either the old sstables or the new one, and never a mixture.");
 }
 
 fn release(store: &mut Store, snapshot: SequenceNumber) {
     store.settle();
-    assert_eq!(Picture::of(store).levels(), [Some(6)]);
+    assert_eq!(store.picture().levels(), [Some(6)]);
     store.say(&[], "The engine deletes the input files as soon as no read uses them. Six of the nine versions are left.");
 
     store.engine.release_snapshot(snapshot);
     assert!(store.engine.start_compaction() && store.run_jobs());
-    let mut picture = Picture::of(store);
+    let mut picture = store.picture();
     assert_eq!(picture.mark_dropped(), ["crab@5", "gull@3", "gull@9"]);
     store.show(&picture, "The reader releases its snapshot, so the policy picks the sstable again. This compaction drops crab@5, gull@3, and the last tombstone.");
 

@@ -2,19 +2,21 @@
 //! `web/storage.js` draws it.
 
 use super::log_files;
-use super::store::{ENGINE_DIR, LOG_DIR, Store};
 use beachdb_base::KeyVersion;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::internal_key::unpack_trailer;
 use beachdb_engine::edit::State;
-use beachdb_engine::manifest;
 use beachdb_engine::memtable::{MemIter, Memtable};
+use beachdb_engine::{Engine, manifest};
 use beachdb_env::sim::SimDisk;
 use beachdb_env::{Disk, OpenMode};
 use beachdb_sstable::Table;
 use beachdb_wal::LogKind;
 use serde::Serialize;
 use std::path::Path;
+
+pub const ENGINE_DIR: &str = "db/engine";
+pub const LOG_DIR: &str = "db/wal";
 
 /// A store at one moment.
 #[derive(Serialize)]
@@ -76,26 +78,25 @@ pub enum Mark {
 }
 
 impl Picture {
-    pub fn of(store: &Store) -> Self {
-        let disk = &store.sim.disk;
+    pub fn of(disk: &SimDisk, engine: &Engine, draws_log: bool) -> Self {
         let manifest = read_manifest(disk);
-        let memtables = store.engine.memtables().enumerate().map(|(age, memtable)| {
+        let memtables = engine.memtables().enumerate().map(|(age, memtable)| {
             Container::new(
                 if age == 0 { "active" } else { "frozen" },
                 vec![read_memtable(memtable)],
             )
         });
 
-        let search_order = store.engine.table_numbers();
+        let search_order = engine.table_numbers();
         let mut sstables = read_sstables(disk, &manifest);
         sstables.sort_by_key(|it| search_order.iter().position(|live| *live == it.table.number()));
 
         Self {
-            log: if store.draws_log { read_log(disk) } else { Vec::new() },
+            log: if draws_log { read_log(disk) } else { Vec::new() },
             memtables: memtables.collect(),
             sstables,
             flushed_index: manifest.applied.0.0,
-            snapshot: store.engine.stats().oldest_snapshot,
+            snapshot: engine.stats().oldest_snapshot,
             result: None,
         }
     }

@@ -21,7 +21,7 @@ enum Outcome {
 pub fn record(title: &str) -> Recording {
     let mut store = Store::new(title);
     fill(&mut store);
-    assert_eq!(Picture::of(&store).levels(), [0, 0, 6, 6].map(Some));
+    assert_eq!(store.picture().levels(), [0, 0, 6, 6].map(Some));
     store.say(&[], "A get searches from the newest data to the oldest, and stops at the first version of its key. A small database uses only levels 0 and 6. The levels between them fill as it grows.");
 
     let picture = get(&store, "crab", &[Found]);
@@ -104,7 +104,7 @@ fn get(store: &Store, key: &str, path: &[Outcome]) -> Picture {
 
 /// Searches the memtable and then one sstable after the other, and asserts the outcomes in `path`.
 fn trace(store: &Store, key: &str, path: &[Outcome]) -> Picture {
-    let mut picture = Picture::of(store);
+    let mut picture = store.picture();
     let mut outcomes = vec![search_memtable(&mut picture.memtables[0], key)];
     for sstable in &mut picture.sstables[..path.len() - 1] {
         outcomes.push(search_sstable(sstable, key, store.engine.last_seq()));
@@ -161,7 +161,7 @@ fn scan(store: &Store) -> Picture {
     let slice = scan.run().expect("the disk works");
     assert!(slice.resume.is_none());
 
-    let mut picture = Picture::of(store);
+    let mut picture = store.picture();
     for version in picture.versions() {
         if slice.entries.iter().any(|entry| entry.seq.0 == version.seq) {
             version.mark = Some(Mark::Highlighted);

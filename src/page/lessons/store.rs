@@ -2,7 +2,7 @@
 //!
 //! It joins the two as [`beachdb_engine::Db`] does, but it can stop between any two steps.
 
-use super::picture::Picture;
+use super::picture::{ENGINE_DIR, LOG_DIR, Picture};
 use crate::replay::Recording;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
@@ -10,9 +10,6 @@ use beachdb_engine::{CompactionOptions, Engine, EngineOptions};
 use beachdb_env::sim::{self, CrashKind, SimHandles};
 use beachdb_wal::{self as wal, LogKind, RecordKind, Writer};
 use serde_json::json;
-
-pub const ENGINE_DIR: &str = "db/engine";
-pub const LOG_DIR: &str = "db/wal";
 
 /// An engine with its log, and the recording of what they do.
 pub struct Store {
@@ -124,9 +121,13 @@ impl Store {
         self.log = open_log(&self.sim, &mut self.engine);
     }
 
+    pub fn picture(&self) -> Picture {
+        Picture::of(&self.sim.disk, &self.engine, self.draws_log)
+    }
+
     /// Ends a step with the present state, in which the versions of `keys` are highlighted.
     pub fn say(&mut self, keys: &[&str], caption: impl Into<String>) {
-        let mut picture = Picture::of(self);
+        let mut picture = self.picture();
         picture.highlight(keys);
         self.show(&picture, caption);
     }

@@ -1,6 +1,6 @@
 //! The lesson that follows a write from the log to an sstable.
 
-use super::picture::{Mark, Picture};
+use super::picture::Mark;
 use super::store::Store;
 use crate::replay::Recording;
 
@@ -15,7 +15,7 @@ pub fn record(title: &str) -> Recording {
 }
 
 fn unsynced_records(store: &Store) -> usize {
-    Picture::of(store).versions().filter(|version| version.mark == Some(Mark::Unsynced)).count()
+    store.picture().versions().filter(|version| version.mark == Some(Mark::Unsynced)).count()
 }
 
 fn write(store: &mut Store) {
@@ -57,13 +57,13 @@ fn flush(store: &mut Store) {
     store.say(&["tern"], "The engine freezes a memtable when it is full, by default at 64 MiB. This lesson freezes it early. A new memtable takes the next put, so writers do not wait.");
 
     assert!(store.engine.start_flush() && store.run_jobs());
-    let mut picture = Picture::of(store);
+    let mut picture = store.picture();
     assert_eq!(picture.mark_dropped(), ["gull@2", "kelp@3"]);
     picture.highlight(&["crab"]);
     store.show(&picture, "A background job flushes the frozen memtable to an sstable: sorted blocks, an index, and a Bloom filter. It drops the two hidden versions, and syncs the file.");
 
     store.settle();
-    let picture = Picture::of(store);
+    let picture = store.picture();
     assert_eq!((picture.levels(), picture.flushed_index), (vec![Some(0)], 6));
     store.say(&["crab"], "One synced edit of the manifest adds the sstable to level 0, and records that it covers the log through record 6. The engine then frees the frozen memtable.");
 

@@ -43,12 +43,3 @@ impl ScanHint {
         }
     }
 }
-
-/// Appends the field `hint` to the last line of `out`.
-pub(super) fn append(out: &mut Vec<u8>, advice: &str) {
-    if out.pop_if(|last| *last == b'\n').is_some() {
-        out.extend_from_slice(b" hint=");
-        text::quote_into(out, advice.as_bytes());
-        out.push(b'\n');
-    }
-}

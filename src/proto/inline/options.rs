@@ -50,7 +50,16 @@ impl InlineRequest {
 /// found nothing.
 pub fn add_hint(out: &mut Vec<u8>, response: &Response, hint: &str) {
     if matches!(response, Response::Scan(ScanReply { entries, .. }) if entries.is_empty()) {
-        super::hint::append(out, hint);
+        append(out, hint);
+    }
+}
+
+/// Appends the field `hint` to the last line of `out`.
+pub(super) fn append(out: &mut Vec<u8>, advice: &str) {
+    if out.pop_if(|last| *last == b'\n').is_some() {
+        out.extend_from_slice(b" hint=");
+        text::quote_into(out, advice.as_bytes());
+        out.push(b'\n');
     }
 }
 

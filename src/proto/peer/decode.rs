@@ -1,6 +1,7 @@
 //! Bytes -> [`PeerFrame`]. Payloads and pieces are slices of the frame; nothing is copied but texts
 //! and memberships.
 
+use super::opcode::opcode_name;
 use super::{
     APPEND_BYTES, ENTRY_BYTES, FLAG_BLANK, HELLO_BYTES, Lane, MAX_PEER_TEXT_BYTES,
     MAX_PROPOSED_BATCHES, MAX_REFUSALS, META_BYTES, PONG_BYTES, PROPOSE_BYTES, PROPOSE_REPLY_BYTES,
@@ -9,7 +10,6 @@ use super::{
 };
 use crate::body::{BodyError, Reader, padding};
 use crate::error::MAX_ERROR_MESSAGE_BYTES;
-use crate::explain::opcode_name;
 use crate::frame::{FrameHeader, HEADER_BYTES, parse_header};
 use crate::{CONNECTION_OPCODE, Opcode, REPLY_BIT, Response};
 use beachdb_base::limits::{

@@ -2,6 +2,7 @@
 //! compared with the page and the vectors in `tests/proto_spec.rs`; `message_tests` has more
 //! on Raft's messages.
 
+use super::opcode::FIRST_PEER_OPCODE;
 use super::*;
 use crate::frame::{self, CrcPolicy, Decoded, EncodeTooLarge, HEADER_BYTES};
 use crate::{Request, RequestError, layout};

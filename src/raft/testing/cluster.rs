@@ -7,109 +7,17 @@
 //! What it leaves out: the node around raft (`node` and `beach-sim` have that), and torn records (a
 //! crash keeps a prefix of the records on their way to the disk).
 
-use super::check::{Checker, ReplicaView, Up};
+use super::check::{Checker, ReplicaView};
 use super::disk::{Contents, DiskLog, membership_in};
 use super::doubles::{learner, replica};
 use super::machine::{Machine, Receiving, Transfer};
+use super::replica::{Fetch, GatedMessage, Replica};
 use super::show;
 use crate::message::{Message, SnapshotChunk, SnapshotOutcome, SnapshotReply};
-use crate::{
-    Action, Change, Config, Event, HardState, IoId, LogView, ProposeError, Raft, ReadId, Role,
-    Start,
-};
+use crate::{Action, Change, Config, Event, HardState, IoId, LogView, Raft, ReadId, Role, Start};
 use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-/// Entries that raft asked to be read from the disk.
-#[derive(Clone, Debug)]
-pub struct Fetch {
-    to: ReplicaId,
-    session: u64,
-    lo: LogIndex,
-    hi: LogIndex,
-    max_bytes: usize,
-}
-
-/// A message that waits for a sync.
-struct GatedMessage {
-    after: IoId,
-    /// The term right after the step that sent it.
-    said_in: Term,
-    message: Message,
-}
-
-/// One replica and its disk.
-pub struct Replica {
-    pub id: ReplicaId,
-    /// `None`: it is down.
-    pub raft: Option<Raft>,
-    pub log: DiskLog,
-    pub machine: Machine,
-    /// The state on the disk.
-    pub flushed: Machine,
-    /// Its own time.
-    pub clock: Nanos,
-    /// The newest completed persist.
-    synced: IoId,
-    /// Messages that wait for a sync.
-    held: Vec<GatedMessage>,
-    /// The newest `Action::Apply`.
-    pub to_apply: LogIndex,
-    pub fetches: VecDeque<Fetch>,
-    pub sending: BTreeMap<ReplicaId, Transfer>,
-    receiving: Option<(ReplicaId, Receiving)>,
-    /// A complete snapshot and whom to tell.
-    pub installing: Option<(ReplicaId, SnapshotReply, Machine)>,
-    /// Reads that may be answered.
-    pub ready: Vec<(ReadId, LogIndex)>,
-    pub refused_reads: Vec<ReadId>,
-    pub refused_proposals: Vec<ProposeError>,
-    /// The last role that was told.
-    pub told: (Role, Term),
-}
-
-impl Replica {
-    fn new(id: ReplicaId, membership: Membership) -> Self {
-        let membership = (LogIndex::ZERO, membership);
-        let machine = Machine { membership: membership.clone(), ..Machine::default() };
-        Self {
-            id,
-            raft: None,
-            log: DiskLog::of(Contents { membership, ..Contents::default() }),
-            flushed: machine.clone(),
-            machine,
-            clock: Nanos::ZERO,
-            synced: IoId(0),
-            held: Vec::new(),
-            to_apply: LogIndex::ZERO,
-            fetches: VecDeque::new(),
-            sending: BTreeMap::new(),
-            receiving: None,
-            installing: None,
-            ready: Vec::new(),
-            refused_reads: Vec::new(),
-            refused_proposals: Vec::new(),
-            told: (Role::Follower, Term::ZERO),
-        }
-    }
-
-    /// It, for the checker.
-    pub fn seen(&self) -> ReplicaView<'_> {
-        let up = self.raft.as_ref().map(|raft| Up {
-            role: raft.role(),
-            term: raft.term(),
-            commit: raft.commit(),
-            membership: raft.membership(),
-        });
-        ReplicaView { id: self.id, up, log: &self.log, flushed: self.flushed.applied.0 }
-    }
-
-    /// Its raft; panics when it is down.
-    pub fn raft(&self) -> &Raft {
-        self.raft.as_ref().unwrap_or_else(|| panic!("{} is down", self.id))
-    }
-}
 
 /// A test cluster whose clocks, disks, and messages the test controls.
 pub struct Cluster {

@@ -30,6 +30,7 @@ mod paper;
 mod pitfalls;
 mod random;
 mod reads;
+mod replica;
 mod replication;
 mod script;
 mod show;

@@ -1,8 +1,8 @@
 //! How messages, effects, and states read in a script: `4@2` is the entry (or the end of a log) at
 //! index 4 of term 2.
 
-use super::cluster::Replica;
 use super::disk::{Contents, membership_in};
+use super::replica::Replica;
 use crate::message::{Append, AppendOutcome, Body, Message, SnapshotOutcome};
 use crate::{Action, Entry, Persist, ProposeError, Role};
 use beachdb_base::batch::WriteBatch;

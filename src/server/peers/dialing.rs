@@ -25,6 +25,7 @@
 //!   flags, these numbers are hashes of the new addresses. A wrong node refuses the call.
 
 use super::deaths::DeathWatch;
+use super::dial_state::{Dial, Purpose};
 use super::names::RESOLVE_NS;
 use super::tcp_meter::TcpMeter;
 use super::{Happened, Kind, Peers, Standing};
@@ -77,28 +78,6 @@ const INTRODUCTION_NS: u64 = 5_000_000_000;
 
 /// How often an introduction is repeated if its connection was opened and then closed.
 const INTRODUCTION_RETRIES: u32 = 4;
-
-/// What a connection is dialed for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
-    /// To send messages to a node.
-    Lane(NodeId, Lane),
-    /// To find out who is there.
-    Introduction(u64),
-}
-
-/// The state of dialing on one lane.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Dial {
-    /// Not dialed, and not about to be.
-    Idle,
-    /// The next attempt is at this time.
-    Waiting(Nanos),
-    /// A name is being resolved, until this time at most.
-    Resolving(Nanos),
-    /// A connection is up, or is being opened.
-    Open(usize),
-}
 
 /// One lane to a peer.
 #[derive(Debug)]

@@ -12,7 +12,7 @@
 //! Each result is used once, so that a node that has moved is found.
 
 use super::Peers;
-use super::dialing::{Dial, Purpose};
+use super::dial_state::{Dial, Purpose};
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};

@@ -1,6 +1,6 @@
 //! Carries the notices of removal. A replaced member gets its notice on the link that it dialed.
 
-use super::dialing::Dial;
+use super::dial_state::Dial;
 use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
 use beachdb_proto::Notice;

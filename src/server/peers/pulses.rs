@@ -3,7 +3,7 @@
 //! If a firewall blocks a node's peer port, only the links that this node has dialed still work.
 //! Through them, it learns that the other members serve.
 
-use super::dialing::{Dial, Purpose};
+use super::dial_state::{Dial, Purpose};
 use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
 use beachdb_node::{OutgoingPulse, TcpQuality};

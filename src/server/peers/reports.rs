@@ -1,7 +1,7 @@
 //! Sends and receives the frames that the page needs.
 
 use super::Peers;
-use super::dialing::Dial;
+use super::dial_state::Dial;
 use beachdb_base::NodeId;
 use beachdb_proto::peer::{Lane, ReportFrame};
 

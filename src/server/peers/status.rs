@@ -1,6 +1,7 @@
 //! What STATUS and `/metrics` show of the other nodes.
 
-use super::dialing::{Dial, Peer};
+use super::dial_state::Dial;
+use super::dialing::Peer;
 use super::{Kind, Peers, Socket, Standing};
 use crate::observation::metrics::{Metric, Scrape, etcd, seconds};
 use beachdb_base::{Nanos, NodeId};

@@ -1,0 +1,57 @@
+//! The rule that compares the disks of all nodes.
+
+use super::syncs::{SLOW_SYNC_ALL_NS, SyncTime, last_syncs, log_syncs};
+use super::{clients, finding};
+use crate::Finding;
+use crate::survey::{Survey, time};
+
+/// A disk is slow if its log sync takes at least this long, and this many times as long as that of
+/// the fastest other disk.
+const SLOW_SYNC_NS: u64 = 10_000_000;
+const SLOW_SYNC_FACTOR: u64 = 5;
+
+/// The time to sync the log, which every write waits for on a majority.
+pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
+    let all: Vec<(u64, SyncTime)> =
+        survey.answers().filter_map(|(node, answer)| Some((node, log_syncs(answer)?))).collect();
+    let leader = survey.leader().map(|(node, _)| node);
+    let mut found = Vec::new();
+    for (node, SyncTime { figure, ns, level }) in &all {
+        let node = *node;
+        let ns = *ns;
+        let others: Vec<(u64, u64)> = all
+            .iter()
+            .filter(|(other, _)| *other != node)
+            .map(|(other, syncs)| (*other, syncs.ns))
+            .collect();
+        let best = others.iter().map(|(_, ns)| *ns).min();
+        let others_last = survey.answers().filter(|(other, _)| *other != node);
+        let best = best.or_else(|| {
+            others_last.filter_map(|(_, answer)| Some(last_syncs(answer).next()?.ns)).min()
+        });
+        let alone = ns >= SLOW_SYNC_NS && best.is_some_and(|best| ns >= best * SLOW_SYNC_FACTOR);
+        if !alone && ns < SLOW_SYNC_ALL_NS {
+            continue;
+        }
+        let compared: Vec<String> =
+            others.iter().map(|(other, ns)| format!("node {other}: {}", time(*ns))).collect();
+        let compared = if compared.is_empty() {
+            "no other node to compare".to_owned()
+        } else {
+            compared.join(", ")
+        };
+        let todo = if clients::is_flooded(survey) {
+            "first reduce the load that doctor reports, because it may be the cause. Then run doctor again"
+        } else if leader == Some(node) && alone {
+            "transfer leadership to another node (beachctl transfer-leader). Then find out what else uses this disk, or replace it"
+        } else {
+            "find out what else uses this disk, or replace it. Writes wait for the disks of a majority"
+        };
+        found.push(
+            finding("slow_disk", *level, &[node], format!("node {node}'s disk is slow"))
+                .seen(format!("log sync {figure} {} ({compared})", time(ns)))
+                .todo(todo),
+        );
+    }
+    found
+}
