@@ -118,11 +118,11 @@ pub mod lease;
 pub mod lock;
 mod login;
 mod names;
+mod peer_port;
 mod pipeline;
 pub mod regions;
 mod scan;
 pub mod session;
-mod survey;
 pub mod table;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the scripted server is a thread with its own clock")]
@@ -170,7 +170,7 @@ pub use aio::{
 pub use {
     crate::core::{Addresses, home::Home},
     inspection::{ask_node, clients_once, cluster_uid, router_in},
-    survey::{SurveyError, survey},
+    peer_port::{SurveyError, survey},
 };
 
 use crate::core::Caller;

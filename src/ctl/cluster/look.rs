@@ -1,7 +1,7 @@
 //! [`Look`]: the survey of one region among several.
 
+use super::collect::Survey;
 use super::session::Session;
-use super::survey::Survey;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_proto::documents::MemberStatus;
 

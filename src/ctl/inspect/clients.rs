@@ -3,8 +3,8 @@
 
 use crate::cli::args::{Clients, ClientsKill};
 use crate::cluster::answers::{Answer, ask, print_all};
+use crate::cluster::collect::{grouped, time};
 use crate::cluster::session::Session;
-use crate::cluster::survey::{grouped, time};
 use crate::text::output::{Failure, table};
 use crate::text::printable::fetch;
 use beachdb_client::{Client, ClientFilter};

@@ -1,10 +1,10 @@
 //! What `doctor` and `top` add for a cluster with several regions.
 
+use crate::cluster::collect::Survey;
 use crate::cluster::logins::{Differences, REPAIR};
 use crate::cluster::look::Look;
 use crate::cluster::regions::ask_node;
 use crate::cluster::session::Session;
-use crate::cluster::survey::Survey;
 use crate::text::readable::for_stdout;
 use beachdb_base::RegionId;
 use beachdb_base::region::{Region, RegionMap};

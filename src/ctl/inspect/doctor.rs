@@ -14,9 +14,9 @@ pub use beachdb_doctor::{Finding, Level, rules};
 
 use super::diagnosis;
 use crate::cli::args::Doctor;
+use crate::cluster::collect::{self, Survey};
 use crate::cluster::look::Look;
 use crate::cluster::session::Session;
-use crate::cluster::survey::{self, Survey};
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::region::RegionMap;
@@ -41,13 +41,13 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
         }
         None => {
             let begun = Instant::now();
-            let before = survey::take(session);
+            let before = collect::take(session);
             regions = diagnosis::all_regions(session, &before);
             if let (Some(map), None) = (&regions, &args.save) {
                 return run_in_regions(session, args, map);
             }
             std::thread::sleep(args.window);
-            let mut survey = survey::take_even_if_refused(session);
+            let mut survey = collect::take_even_if_refused(session);
             survey.compare(&before, begun.elapsed().as_secs_f64());
             survey
         }
@@ -75,9 +75,9 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
 /// One report for each region, and one for what is wrong between them.
 fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(), Failure> {
     let begun = Instant::now();
-    let before = Look::at_all(session, map, survey::take);
+    let before = Look::at_all(session, map, collect::take);
     std::thread::sleep(args.window);
-    let mut looks = Look::at_all(session, map, survey::take_with_clients);
+    let mut looks = Look::at_all(session, map, collect::take_with_clients);
     Look::compare_all(&mut looks, &before, begun.elapsed().as_secs_f64());
     let between = diagnosis::findings(session, &looks);
     let mut text = String::new();

@@ -5,8 +5,8 @@
 
 use super::clients::caller;
 use crate::cli::args::Monitor;
+use crate::cluster::collect::time;
 use crate::cluster::session::Session;
-use crate::cluster::survey::time;
 use crate::text::document::{Line, add_exact_key};
 use crate::text::output::Failure;
 use crate::text::{printable, readable};

@@ -9,9 +9,9 @@
 
 use super::diagnosis;
 use crate::cli::args::Top;
+use crate::cluster::collect::{self, Answer, Survey, grouped, time};
 use crate::cluster::look::Look;
 use crate::cluster::session::Session;
-use crate::cluster::survey::{self, Answer, Survey, grouped, time};
 use crate::process::screen::Screen;
 use crate::text::output::Failure;
 use beachdb_base::region::Region;
@@ -31,12 +31,12 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
         print!("querying the nodes; press q to quit");
         io::stdout().flush()?;
     }
-    let first = survey::take(session);
+    let first = collect::take(session);
     // The regions are those at the start.
     let map = diagnosis::all_regions(session, &first);
     let look = || match &map {
-        Some(map) => Look::at_all(session, map, survey::take),
-        None => vec![Look { region: Region::whole(), survey: survey::take(session) }],
+        Some(map) => Look::at_all(session, map, collect::take),
+        None => vec![Look { region: Region::whole(), survey: collect::take(session) }],
     };
     let mut before =
         if map.is_some() { look() } else { vec![Look { region: Region::whole(), survey: first }] };
@@ -262,7 +262,7 @@ fn document(survey: &Survey) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::survey::saved::{on, on_all, three_nodes};
+    use crate::cluster::collect::saved::{on, on_all, three_nodes};
 
     /// Three real nodes, with long figures.
     fn busy() -> Survey {

@@ -10,7 +10,7 @@ use super::grid::{Grid, Kinds, Style};
 use super::input::Lines;
 use super::layout::Layout;
 use super::visible::{visible, visible_json};
-use super::{ndjson, survey};
+use super::{first_pass, ndjson};
 use crate::bulk::chunks::Source;
 use crate::bulk::input::Input;
 use crate::bulk::load::{Mode, refused};
@@ -69,7 +69,7 @@ pub fn check<'a>(input: &Input, table: &'a Table, args: &'a Load) -> Result<Chec
     let (mut lines, summary) = (Lines::of(input)?, Summary::new(args.keep_last));
     let mut checked = match layout {
         Some(layout) => {
-            survey::check(&mut lines, layout, table, &args.csv, summary, &mut progress)?
+            first_pass::check(&mut lines, layout, table, &args.csv, summary, &mut progress)?
         }
         None => ndjson::check(&mut lines, table, summary, &mut progress)?,
     };

@@ -8,6 +8,7 @@
 
 mod cells;
 mod csv;
+mod first_pass;
 mod format;
 mod grid;
 mod input;
@@ -17,7 +18,6 @@ mod ndjson;
 mod parts;
 mod print;
 mod sheet;
-mod survey;
 #[cfg(test)]
 mod tests;
 mod visible;

@@ -2,10 +2,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
+use crate::cluster::collect::{self, grouped};
 use crate::cluster::look::Look;
 use crate::cluster::regions::{discover, find};
 use crate::cluster::session::Session;
-use crate::cluster::survey::{self, grouped};
 use crate::text::output::{Failure, table};
 use crate::text::readable::show;
 use beachdb_proto::regions::region_json;
@@ -22,11 +22,11 @@ pub(super) fn measure(session: &mut Session) -> Result<Vec<Look>, Failure> {
     let mut map = discover(session)?;
     let home = session.regions()?.home();
     map.learn(&find(session, home)?);
-    let before = Look::at_all(session, &map, survey::take);
+    let before = Look::at_all(session, &map, collect::take);
     let begun = Instant::now();
     std::thread::sleep(WINDOW);
     let seconds = begun.elapsed().as_secs_f64();
-    let mut looks = Look::at_all(session, &map, survey::take);
+    let mut looks = Look::at_all(session, &map, collect::take);
     Look::compare_all(&mut looks, &before, seconds);
     Ok(looks)
 }

@@ -14,10 +14,10 @@ use crate::admin::membership::{change, make_voter, members};
 use crate::cli::args::Replace;
 use crate::cli::options::Wait;
 use crate::cli::region_args::{Add, Move};
+use crate::cluster::collect;
 use crate::cluster::look::Look;
 use crate::cluster::regions::{announce, ask_node, discover, find, finish, is_for_all};
 use crate::cluster::session::Session;
-use crate::cluster::survey;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::{LogIndex, NodeId, RegionId};
@@ -87,7 +87,7 @@ pub(super) fn status_at(session: &Session, address: &str) -> Result<Document<Sta
 }
 
 pub(super) fn look_at_all(session: &mut Session) -> Result<Vec<Look>, Failure> {
-    discover(session).map(|map| Look::at_all(session, &map, survey::take))
+    discover(session).map(|map| Look::at_all(session, &map, collect::take))
 }
 
 /// All regions, and a session for the one that is to change.

@@ -4,10 +4,10 @@
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
 use crate::cli::region_args::Split;
+use crate::cluster::collect::{self, Survey, time};
 use crate::cluster::look::Look;
 use crate::cluster::regions::{announce, discover, find, finish};
 use crate::cluster::session::Session;
-use crate::cluster::survey::{self, Survey, time};
 use crate::text::output::Failure;
 use crate::text::readable::{quote, show};
 use beachdb_base::limits::{MAX_DEADLINE_MS, MAX_SPLIT_KEY_BYTES};
@@ -39,7 +39,7 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
             "region {parent} begins at this key already; see beachctl region list"
         )));
     }
-    let look = Look { survey: survey::take(&session.at(parent, region.endpoints())), region };
+    let look = Look { survey: collect::take(&session.at(parent, region.endpoints())), region };
     if let Some(leader) =
         args.leader.filter(|leader| look.members().iter().all(|member| member.node != *leader))
     {
@@ -195,7 +195,7 @@ fn wait_for_leader(
     loop {
         let known = session.regions()?.client(parent)?.regions().ok();
         let endpoints = known.and_then(|known| known.map.get(child).map(|child| child.endpoints()));
-        let survey = endpoints.map(|endpoints| survey::take(&session.at(child, endpoints)));
+        let survey = endpoints.map(|endpoints| collect::take(&session.at(child, endpoints)));
         if let Some((leader, _)) = survey.as_ref().and_then(Survey::leader) {
             return Ok(leader);
         }

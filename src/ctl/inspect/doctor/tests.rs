@@ -2,8 +2,8 @@
 //! changed.
 
 use super::*;
-use crate::cluster::survey::Node;
-use crate::cluster::survey::saved::{on, on_all, three_nodes};
+use crate::cluster::collect::Node;
+use crate::cluster::collect::saved::{on, on_all, three_nodes};
 
 /// Three healthy nodes on three machines; node 1 leads.
 fn healthy() -> Survey {
