@@ -3,18 +3,18 @@
 //! Each part keeps its own invariants. The methods here are the rules that involve several parts.
 //! The context knows nothing about the progress of background work.
 
-use crate::edit::VersionEdit;
-use crate::history::History;
 use crate::jobs::{Jobs, Written};
-use crate::memtables::Memtables;
+use crate::manifest::edit::VersionEdit;
+use crate::manifest::version::LiveTable;
+use crate::manifest::version_set::Versions;
+use crate::memtable::list::Memtables;
 use crate::options::TableFormat;
-use crate::owned_keys::OwnedKeys;
 use crate::range_delete::LiveRangeDeletes;
+use crate::space::history::History;
+use crate::space::owned_keys::OwnedKeys;
+use crate::space::table_dir::TableDir;
+use crate::space::unused_files::UnusedFiles;
 use crate::stats::Counters;
-use crate::table_dir::TableDir;
-use crate::unused_files::UnusedFiles;
-use crate::version::LiveTable;
-use crate::versions::Versions;
 use crate::{EngineError, EngineOptions};
 use beachdb_base::SequenceNumber;
 use beachdb_env::{Clock, Env, JobId};

@@ -11,21 +11,23 @@
 //! - If several edits wait for the manifest, that of the flush is first.
 //! - A final failure of one part stops all parts.
 
-use crate::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use crate::compaction::Compaction;
 use crate::context::Context;
 use crate::flush::Flush;
 use crate::jobs::Output;
-use crate::owned_keys::OwnedKeys;
-use crate::reads::{Reads, read_internal_rows};
-use crate::snapshot::{Incoming, Outgoing, UnflushedSnapshot};
-use crate::usage::UsageJob;
-use crate::walk::Walk;
+use crate::manifest::recovery;
+use crate::read::walk::Walk;
+use crate::read::{Reads, read_internal_rows};
+use crate::read::{changes, estimate, scan};
+use crate::space::owned_keys::OwnedKeys;
+use crate::space::usage::UsageJob;
+use crate::transfer::checkpoint::{CheckpointWork, Origin, PinnedTables};
+use crate::transfer::snapshot::{Incoming, Outgoing, UnflushedSnapshot};
 use crate::{
     AheadKey, Applied, ChangesRead, EngineError, EngineOptions, EngineStats, FileSnapshot,
     FrozenSize, Get, GetVersioned, HistorySample, InternalRows, JobOutcome, Pressure, ReadAhead,
     ReadExtent, Scan, ScanOptions, Scrub, SnapshotFiles, StallReason, TableVersions, Work,
-    WriteRoom, changes, estimate, recovery, scan,
+    WriteRoom,
 };
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::change::ChangesOf;
@@ -325,7 +327,7 @@ impl Engine {
     ) -> impl Fn(&[u8], SequenceNumber) -> Result<Option<crate::VersionedValue>, EngineError>
     + Send
     + use<> {
-        let state = crate::frozen_state::FrozenState::new(&self.cx, &self.reads.lookups);
+        let state = crate::read::frozen_state::FrozenState::new(&self.cx, &self.reads.lookups);
         move |key, seq| state.get(key, seq)
     }
 

@@ -4,12 +4,12 @@
 //! the failure yet. The system reports a failed sync of a directory only once, so the next sync may
 //! succeed although data was lost.
 
-use crate::census::TableSamples;
 use crate::compaction::{Compacted, Fault, Survey};
 use crate::error::EngineError;
 use crate::flush::Built;
 use crate::manifest::Manifest;
-use crate::snapshot::{InstallFault, Staged};
+use crate::space::census::TableSamples;
+use crate::transfer::snapshot::{InstallFault, Staged};
 use beachdb_env::{Env, JobId, JobOutput, Lane};
 use beachdb_wal::WalError;
 use std::sync::{Arc, OnceLock};

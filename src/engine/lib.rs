@@ -38,38 +38,17 @@
 //! |---|---|
 //! | `engine` | [`Engine`]: the public methods, and the order in which its parts work |
 //! | `context` | the parts that reads, flushes, compactions, and installs share |
-//! | `memtables` | applies entries to the active memtable, and freezes it |
-//! | `versions` | the durable state, and the one edit that is being written |
 //! | `jobs` | submits jobs, and records their first final failure |
-//! | `table_dir`, `unused_files` | the files of the sstables, and their removal |
-//! | `changes` | every change of a range since a sequence number |
-//! | [`memtable`] | every version since the last freeze, sorted, in memory |
-//! | [`edit`] | version edits and their encoding |
-//! | [`manifest`] | edits on the disk, `CURRENT` |
-//! | `state` | the durable state that results from all edits |
-//! | [`version`] | the set of live sstables, by levels |
+//! | [`memtable`] | every version since the last flush, sorted, in memory |
+//! | `read` | gets, scans, and the changes of a range |
 //! | `flush` | how a frozen memtable becomes an installed sstable |
 //! | [`compaction`] | merging sstables into deeper levels, and the pressure on writers |
-//! | `gc` | the rule by which flushes and compactions drop old versions |
-//! | `history` | the pins and the floor, which keep old versions readable |
-//! | `owned_keys` | the range of keys that is left after a split |
-//! | `sampler`, `superseded`, `census` | how large the history and the garbage are |
-//! | `usage` | the same for each key |
-//! | `counted` | cached key counts of recently counted ranges |
-//! | `level_iter` | the sstables of a level as one source |
-//! | `lookups` | statistics of gets and bloom filters |
-//! | `merge`, `run`, `visible` | what a reader sees of all sources, forwards and backwards |
-//! | `options` | the directory, the sizes, and the sstable format |
-//! | `read_ahead` | versions that a job finds before a transaction needs them |
-//! | `estimate` | how large a read would be |
-//! | `reads` | gets and scans |
-//! | `frozen_state` | historical point reads inside a job |
-//! | `scan`, `walk` | range reads, in bounded slices or key by key |
+//! | [`manifest`] | the durable set of sstables, its edits, and opening a directory |
+//! | `transfer` | snapshots for other replicas, checkpoints, and imports |
+//! | `space` | the history, estimates of garbage, and the removal of files |
 //! | [`range_delete`] | range deletes: what they hide, and when they are forgotten |
-//! | `recovery` | opening a directory |
-//! | [`snapshot`] | sending sstables to another replica, and installing received ones |
 //! | `scrub` | verifies every block while the database is in use |
-//! | [`checkpoint`] | a copy of the flushed data, made with hard links |
+//! | `options` | the directory, the sizes, and the sstable format |
 //! | [`db`] | [`Db`]: the engine as a library, with its own log |
 //!
 //! [`Engine`] is single-threaded and deterministic. Its writes, gets, and scans never block. Jobs
@@ -85,67 +64,34 @@
 //! - Only rows under the reserved prefix can have several versions with one sequence number
 //!   ([`Engine::number_keys_only`]). Each of them is in a different memtable or sstable.
 //! - All data in sstables is older than all data in frozen memtables, which is older than all data
-//!   in the active memtable. Sstables are ordered as [`version`] describes. So the first version
-//!   found is the newest.
+//!   in the active memtable. Sstables are ordered as [`manifest::version`] describes. So the first
+//!   version found is the newest.
 //! - A read at a sequence number returns exactly the versions at or before it, or `SnapshotTooOld`.
 //! - `apply` never refuses an entry; [`Engine::write_room`] tells the owner when to stop accepting
 //!   writes.
 
-mod bulk;
-mod census;
-mod changes;
-#[doc(hidden)]
-pub mod checkpoint;
 #[doc(hidden)]
 pub mod compaction;
 mod context;
-mod counted;
 pub mod db;
-#[doc(hidden)]
-pub mod edit;
 mod engine;
 mod error;
-mod estimate;
 mod flush;
-mod frozen_state;
-mod gc;
-mod gradual_removal;
-mod history;
 mod jobs;
-mod level_iter;
-mod lookups;
 #[doc(hidden)]
 pub mod manifest;
 #[doc(hidden)]
 pub mod memtable;
-mod memtables;
-mod merge;
 mod options;
-mod owned_keys;
 #[doc(hidden)]
 pub mod range_delete;
-mod read_ahead;
-mod reads;
-mod recovery;
-mod run;
-mod sampler;
-mod scan;
+mod read;
 mod scrub;
-#[doc(hidden)]
-pub mod snapshot;
-mod state;
+mod space;
 mod stats;
-mod superseded;
-mod table_dir;
 #[cfg(test)]
 mod tests;
-mod unused_files;
-mod usage;
-#[doc(hidden)]
-pub mod version;
-mod versions;
-mod visible;
-mod walk;
+mod transfer;
 
 /// Ids, batches, and conditions, which calls of this crate take.
 pub use beachdb_base as base;
@@ -160,27 +106,29 @@ pub use db::{
     WriteOptions,
 };
 pub use error::EngineError;
-pub use lookups::LookupStats;
-pub use scan::ScanEntry;
+pub use read::lookups::LookupStats;
+pub use read::scan::ScanEntry;
 pub use scrub::ScrubReport;
 pub use stats::{EngineStats, LevelStats, StallStats, Work};
 
 // These serve the node, as the hidden modules do. They may change in any release.
 #[doc(hidden)]
 pub use {
-    bulk::BulkLoad,
-    changes::{ChangesJob, ChangesRead},
     compaction::{MAX_WRITE_STALL_NS, Pressure, StallReason},
     engine::Engine,
-    estimate::ReadExtent,
+    manifest::edit,
     options::EngineOptions,
-    read_ahead::{AheadKey, ReadAhead, TableVersions},
-    reads::{Get, GetJob, GetVersioned, VersionedValue},
-    scan::{Count, CountJob, CountSlice, Scan, ScanJob, ScanOptions, ScanSlice},
+    read::ahead::{AheadKey, ReadAhead, TableVersions},
+    read::changes::{ChangesJob, ChangesRead},
+    read::estimate::ReadExtent,
+    read::scan::{Count, CountJob, CountSlice, Scan, ScanJob, ScanOptions, ScanSlice},
+    read::{Get, GetJob, GetVersioned, VersionedValue},
     scrub::Scrub,
-    snapshot::{FileSnapshot, InstallFault, SnapshotFiles},
+    space::superseded::HistorySample,
     stats::FrozenSize,
-    superseded::HistorySample,
+    transfer::bulk::BulkLoad,
+    transfer::snapshot::{FileSnapshot, InstallFault, SnapshotFiles},
+    transfer::{checkpoint, snapshot},
 };
 
 use beachdb_base::{LogIndex, Term};

@@ -11,12 +11,12 @@
 //! checked all of its blocks and has read its outputs back.
 
 use super::context::Context;
-use super::edit::TableMeta;
 use super::error::EngineError;
 use super::manifest::{self, table_file_name};
-use super::recovery;
-use super::version::{Difference, Hold, check_properties};
 use crate::db::LogMarker;
+use crate::manifest::edit::TableMeta;
+use crate::manifest::recovery;
+use crate::manifest::version::{Difference, Hold, check_properties};
 use beachdb_env::{Disk, OpenMode};
 use beachdb_sstable::Table;
 use beachdb_sstable::format::FILE_HEADER_BYTES;

@@ -3,7 +3,7 @@
 use super::LookupStats;
 use super::compaction::{Reason, RunningCompaction, Shape, StallReason};
 use super::context::Context;
-use super::edit::{MAX_LEVELS, TableMeta};
+use crate::manifest::edit::{MAX_LEVELS, TableMeta};
 use beachdb_sstable::{CacheStats, TableCacheStats};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -13,7 +13,7 @@
 
 use super::Shape;
 use crate::context::Context;
-use crate::edit::MAX_LEVELS;
+use crate::manifest::edit::MAX_LEVELS;
 use crate::memtable::MemIter;
 use beachdb_base::SequenceNumber;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -15,22 +15,22 @@
 //! The same inputs yield the same bytes, and the inputs never change. A failed job removes its
 //! outputs. If it cannot, the next open removes them.
 
-use super::super::edit::{MAX_LEVELS, TableMeta};
 use super::super::error::EngineError;
 use super::super::flush::meta_of;
-use super::super::gc::{Keep, Verdict};
-use super::super::level_iter::LevelIter;
 use super::super::manifest::remove_or_warn;
-use super::super::merge::{Merge, Source};
 use super::super::options::TableFormat;
-use super::super::owned_keys::OwnedKeys;
 use super::super::range_delete::RangeDeletes;
-use super::super::table_dir::TableDir;
-use super::super::version::{LiveTable, Tables, Version};
 use super::gap;
 use super::policy::Pick;
 use super::reclaim::Survey;
 use super::yielding::Pacer;
+use crate::compaction::gc::{Keep, Verdict};
+use crate::manifest::edit::{MAX_LEVELS, TableMeta};
+use crate::manifest::version::{LiveTable, Tables, Version};
+use crate::read::level_iter::LevelIter;
+use crate::read::merge::{Merge, Source};
+use crate::space::owned_keys::OwnedKeys;
+use crate::space::table_dir::TableDir;
 use beachdb_base::{Nanos, SequenceNumber, internal_key};
 use beachdb_env::OpenMode;
 use beachdb_sstable::{Fetch, TableBuilder, TableError};

@@ -8,8 +8,8 @@
 //! - Automatic compactions get every other turn, so that writers do not stall.
 
 use super::policy::{BOTTOM, Pick, Reason, View};
-use crate::version::LiveTable;
-use crate::versions::Versions;
+use crate::manifest::version::LiveTable;
+use crate::manifest::version_set::Versions;
 use beachdb_base::LogIndex;
 use std::sync::Arc;
 

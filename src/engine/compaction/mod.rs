@@ -44,6 +44,7 @@
 
 mod gap;
 mod garbage;
+pub(crate) mod gc;
 mod job;
 mod manual;
 mod picker;
@@ -62,9 +63,9 @@ pub use pressure::{MAX_WRITE_STALL_NS, Pressure, StallReason};
 pub(crate) use reclaim::Survey;
 
 use crate::context::Context;
-use crate::edit::VersionEdit;
 use crate::jobs::{Output, Written};
-use crate::version::LiveTable;
+use crate::manifest::edit::VersionEdit;
+use crate::manifest::version::LiveTable;
 use crate::{EngineError, EngineStats, RETRY_NS, Work};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{JobId, Lane};

@@ -64,10 +64,10 @@
 //!
 //! A policy is deterministic: the same [`View`] yields the same pick.
 
-use super::super::edit::MAX_LEVELS;
-use super::super::owned_keys::OwnedKeys;
 use super::super::range_delete::RangeDeletes;
-use super::super::version::{LiveTable, Tables, Version};
+use crate::manifest::edit::MAX_LEVELS;
+use crate::manifest::version::{LiveTable, Tables, Version};
+use crate::space::owned_keys::OwnedKeys;
 use beachdb_base::SequenceNumber;
 use std::collections::BTreeMap;
 use std::fmt;

@@ -13,8 +13,8 @@
 //! rewritten in place, because its file number determines its age. The oldest sstables of level 0
 //! move down instead.
 //!
-//! While there is enough space, the [census](crate::census) replaces the surveys, and only a large
-//! gain is worth a rewrite.
+//! While there is enough space, the [census](crate::space::census) replaces the surveys, and only a
+//! large gain is worth a rewrite.
 //!
 //! Invariants:
 //! - A version that is hidden at a horizon is hidden at every later one. So a survey stays valid
@@ -23,8 +23,8 @@
 //!   so a full database that receives no writes does not repeat its surveys.
 
 use super::policy::{Pick, Reason, View};
-use crate::census::Census;
-use crate::version::LiveTable;
+use crate::manifest::version::LiveTable;
+use crate::space::census::Census;
 use beachdb_base::SequenceNumber;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 //! therefore rewritten only a few times until its sstable is no longer small.
 
 use super::policy::{BOTTOM, MAX_GRANDPARENT_TABLES, Pick, Reason, View, total_bytes};
-use crate::version::LiveTable;
+use crate::manifest::version::LiveTable;
 use std::sync::Arc;
 
 /// The number of sstables in one merge.

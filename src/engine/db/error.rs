@@ -1,7 +1,7 @@
 //! The errors of a [`Db`](super::Db), and what each means for a write.
 
 use crate::EngineError;
-use crate::checkpoint::CheckpointError;
+use crate::transfer::checkpoint::CheckpointError;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::BatchError;
 use beachdb_base::conditions::FailedCondition;

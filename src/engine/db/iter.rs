@@ -2,7 +2,7 @@
 
 use super::{DbError, Inner};
 use crate::ScanEntry;
-use crate::walk::{Stand, Walk};
+use crate::read::walk::{Stand, Walk};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX, prefix_end};
 use beachdb_base::limits::MAX_SNAPSHOTS;
 use beachdb_base::{KeyVersion, SequenceNumber};

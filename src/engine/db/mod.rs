@@ -97,11 +97,11 @@ pub(crate) use log_marker::LogMarker;
 pub use read_only::{ReadOnlyDb, ReadOnlyIter};
 
 use super::ScrubReport;
-use super::checkpoint::{self, Checkpoint};
 use super::{
     Applied, CompactionOptions, Engine, EngineOptions, EngineStats, Pressure, StallReason,
     WriteRoom,
 };
+use crate::transfer::checkpoint::{self, Checkpoint};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch, prefix_end};
 use beachdb_base::limits::{

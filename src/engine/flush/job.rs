@@ -8,17 +8,17 @@
 //! sstable becomes part of the database only when a manifest edit names it. A crash before that
 //! leaves an unused file, which the next open removes.
 
+use crate::compaction::gc::{Keep, Verdict};
 use crate::context::Context;
-use crate::edit::TableMeta;
 use crate::error::EngineError;
-use crate::gc::{Keep, Verdict};
+use crate::manifest::edit::TableMeta;
 use crate::manifest::remove_or_warn;
+use crate::manifest::version::LiveTable;
+use crate::memtable::list::Frozen;
 use crate::memtable::{MemIter, Memtable};
-use crate::memtables::Frozen;
 use crate::options::TableFormat;
 use crate::range_delete::RangeDeletes;
-use crate::table_dir::TableDir;
-use crate::version::LiveTable;
+use crate::space::table_dir::TableDir;
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::ValueKind;
 use beachdb_env::{File, OpenMode};

@@ -27,10 +27,10 @@ mod job;
 pub(super) use job::{BuildJob, Built, meta_of};
 
 use super::context::Context;
-use super::edit::{RangeDelete, VersionEdit};
 use super::jobs::Output;
-use super::version::LiveTable;
 use super::{EngineError, JobOutcome, RETRY_NS};
+use crate::manifest::edit::{RangeDelete, VersionEdit};
+use crate::manifest::version::LiveTable;
 use beachdb_base::limits::MAX_RANGE_DELETES;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{JobId, Lane};

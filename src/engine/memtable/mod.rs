@@ -29,9 +29,10 @@
 //! `cargo run --release -p beach-loadgen --example memtable_bench` measures inserts, gets, scans,
 //! and memory.
 mod arena;
+pub(crate) mod list;
 mod tree;
 
-use super::edit::RangeDelete;
+use crate::manifest::edit::RangeDelete;
 use arena::Arena;
 pub use arena::EntryRef;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;

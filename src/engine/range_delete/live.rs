@@ -5,18 +5,19 @@
 //!
 //! 1. Apply adds it to the active memtable and to [`LiveRangeDeletes`].
 //! 2. The flush of that memtable stores it in the manifest, if it is still needed.
-//! 3. Once it is at or below the [horizon](crate::gc), flushes and compactions drop the versions
-//!    that it hides. They record this in the new sstable's [`TableMeta::cleared_to`].
+//! 3. Once it is at or below the [horizon](crate::compaction::gc), flushes and compactions drop the
+//!    versions that it hides. They record this in the new sstable's [`TableMeta::cleared_to`].
 //! 4. When no sstable can hold a version that it hides, a manifest edit *forgets* it.
 //!
 //! Forgetting a range delete too early would bring deleted keys back. The checks here use only the
 //! metadata of sstables, and keep the range delete when in doubt.
 
 use super::{RangeDelete, RangeDeletes};
-use crate::edit::{MAX_LEVELS, State, TableMeta, VersionEdit};
-use crate::history::History;
-use crate::version::Version;
-use crate::versions::Versions;
+use crate::manifest::edit::{MAX_LEVELS, TableMeta, VersionEdit};
+use crate::manifest::state::State;
+use crate::manifest::version::Version;
+use crate::manifest::version_set::Versions;
+use crate::space::history::History;
 use beachdb_base::SequenceNumber;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -39,7 +39,7 @@ mod live;
 #[cfg(test)]
 mod tests;
 
-pub use super::edit::RangeDelete;
+pub use crate::manifest::edit::RangeDelete;
 pub(crate) use live::LiveRangeDeletes;
 
 use beachdb_base::SequenceNumber;

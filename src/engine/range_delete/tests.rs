@@ -1,7 +1,7 @@
 //! The structure against a list that is searched.
 
 use super::*;
-use crate::edit::TableMeta;
+use crate::manifest::edit::TableMeta;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 

@@ -3,8 +3,8 @@
 use super::*;
 use crate::compaction::Reason;
 use crate::compaction::policy::MAX_GRANDPARENT_TABLES;
-use crate::edit::MAX_LEVELS;
-use crate::version::LiveTable;
+use crate::manifest::edit::MAX_LEVELS;
+use crate::manifest::version::LiveTable;
 use beachdb_env::sim::SimRandom;
 use std::collections::BTreeMap;
 
@@ -695,7 +695,8 @@ fn what_a_range_delete_hides_goes_and_internal_rows_stay() {
     }
     rig.compact_all();
     let seq = rig.engine.last_seq().0;
-    let delete = crate::edit::RangeDelete { seq, start: Vec::new(), end: b"key00400".to_vec() };
+    let delete =
+        crate::manifest::edit::RangeDelete { seq, start: Vec::new(), end: b"key00400".to_vec() };
     let cx = &mut rig.engine.cx;
     let mut state = State::clone(cx.versions.durable());
     state.range_deletes.insert(seq, delete);

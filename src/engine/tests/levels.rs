@@ -1,7 +1,7 @@
 //! Which sstables are asked for a key, and which for a range.
 
 use super::*;
-use crate::version::LiveTable;
+use crate::manifest::version::LiveTable;
 use beachdb_sstable::BlockCache;
 use std::path::Path;
 

@@ -25,9 +25,10 @@ mod usage;
 mod versions;
 
 use super::*;
-use crate::edit::{State, VersionEdit};
+use crate::manifest::edit::{self, VersionEdit};
+use crate::manifest::state::State;
+use crate::manifest::version::Version;
 use crate::manifest::{Change, Manifest};
-use crate::version::Version;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
 use beachdb_base::txn::Change as TxnChange;

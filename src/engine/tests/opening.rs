@@ -1,7 +1,7 @@
 //! What an open makes of the files that it finds, and of a disk that has no room for it.
 
 use super::*;
-use crate::recovery::is_engine_file;
+use crate::manifest::recovery::is_engine_file;
 use beachdb_env::sim::{FailKind, OpKind};
 
 /// With an sstable and a manifest.

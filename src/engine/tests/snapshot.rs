@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::InstallFault;
-use crate::snapshot::SnapshotBody;
+use crate::transfer::snapshot::SnapshotBody;
 use beachdb_base::InternalOp;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_KEY_BYTES;

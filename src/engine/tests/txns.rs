@@ -221,7 +221,7 @@ fn versions_that_were_read_ahead_yield_to_later_changes() {
 /// A crash at any change of the flush leaves both range deletes of a transaction, or neither.
 #[test]
 fn txn_range_deletes_are_durable_together() {
-    use crate::snapshot::SnapshotBody;
+    use crate::transfer::snapshot::SnapshotBody;
     use beachdb_base::txn::DeletedRange;
     use beachdb_env::sim::CrashKind;
     let range =

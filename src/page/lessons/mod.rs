@@ -50,7 +50,7 @@ const WRITE: Lesson = Lesson {
     name: "write",
     title: "A write",
     chapter: "docs/guide/2-sstables.md",
-    code: &["src/engine/memtables.rs", "src/engine/flush/job.rs", "src/sstable/builder.rs"],
+    code: &["src/engine/memtable/list.rs", "src/engine/flush/job.rs", "src/sstable/builder.rs"],
     script: write::record,
 };
 
@@ -58,7 +58,7 @@ const READ: Lesson = Lesson {
     name: "read",
     title: "A read",
     chapter: "docs/guide/3-reads.md",
-    code: &["src/engine/reads.rs", "src/engine/merge.rs", "src/sstable/filter.rs"],
+    code: &["src/engine/read/mod.rs", "src/engine/read/merge.rs", "src/sstable/filter.rs"],
     script: read::record,
 };
 
@@ -66,7 +66,11 @@ const COMPACTION: Lesson = Lesson {
     name: "compaction",
     title: "A compaction",
     chapter: "docs/guide/4-compaction.md",
-    code: &["src/engine/manifest.rs", "src/engine/gc.rs", "src/engine/compaction/policy.rs"],
+    code: &[
+        "src/engine/manifest/mod.rs",
+        "src/engine/compaction/gc.rs",
+        "src/engine/compaction/policy.rs",
+    ],
     script: compaction::record,
 };
 

@@ -2,7 +2,7 @@
 //! them.
 
 use super::*;
-use crate::checkpoint::{self, CheckpointError};
+use crate::transfer::checkpoint::{self, CheckpointError};
 use beachdb_base::InternalOp;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 

@@ -3,8 +3,9 @@
 //! group without a watermark, is not here: a clean stop leaves none; see `wal::tests`.)
 
 use super::*;
+use crate::Scrub;
 use crate::tests::used_bytes;
-use crate::{Scrub, checkpoint};
+use crate::transfer::checkpoint;
 use beachdb_sstable::Compression;
 use beachdb_wal::RECORD_HEADER_BYTES;
 use std::path::PathBuf;

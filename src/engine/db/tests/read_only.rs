@@ -153,18 +153,19 @@ fn a_table_that_the_writer_removed_is_read_from_what_replaced_it() {
         rig.env.disk.remove(Path::new(&file)).unwrap();
     }
     let sstable = rig.files("copy/engine", ".sst").remove(0);
-    let state = crate::checkpoint::read(&*rig.env.disk, Path::new("copy")).unwrap().1;
-    let meta = crate::edit::TableMeta::clone(state.tables.values().next().unwrap());
+    let state = crate::transfer::checkpoint::read(&*rig.env.disk, Path::new("copy")).unwrap().1;
+    let meta = crate::manifest::edit::TableMeta::clone(state.tables.values().next().unwrap());
     let number = meta.number + 40;
     let bytes = rig.sim.disk.read_file(&sstable).unwrap();
     let renamed = format!("db/engine/{}", crate::manifest::table_file_name(number));
     rig.sim.disk.write_file(&renamed, &bytes);
     let mut replaced = state;
     replaced.tables.clear();
-    let meta = crate::edit::TableMeta { number, ..meta };
+    let meta = crate::manifest::edit::TableMeta { number, ..meta };
     replaced.tables.insert(number, Arc::new(meta));
     replaced.next_file = number + 1;
-    crate::checkpoint::write_manifest(&rig.env.disk, Path::new("db/engine"), &replaced).unwrap();
+    crate::transfer::checkpoint::write_manifest(&rig.env.disk, Path::new("db/engine"), &replaced)
+        .unwrap();
     assert_eq!(all(&reader), expected);
 }
 

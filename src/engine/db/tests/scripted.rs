@@ -3,7 +3,7 @@
 //! of its changes, which crashes or fails there (k = 1 … end), and for reads all over it.
 
 use super::*;
-use crate::checkpoint;
+use crate::transfer::checkpoint;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 
 /// What a life was told, and what may be true besides.

@@ -1,0 +1,289 @@
+//! [`Walk`]: moves one reader through the engine key by key, in either direction.
+//!
+//! A walk holds the immutable sources: frozen memtables, sstables, and range deletes. It copies a
+//! bounded part of the active memtable, a [`Run`], and needs the engine again for the next run. If
+//! the active memtable was frozen meanwhile, the walk replaces all its sources. The reader's
+//! sequence number is pinned, so the new sources yield the same data.
+//!
+//! A walk does not borrow the engine between calls, so writes, flushes, and compactions continue.
+//! Its files stay until it is dropped or replaces its sources.
+//!
+//! Like a scan, a walk reports the deleted keys that it has passed: at each seek, and at its end.
+
+use crate::Engine;
+use crate::compaction::GarbageSink;
+use crate::context::Context;
+use crate::error::EngineError;
+use crate::manifest::edit::MAX_LEVELS;
+use crate::memtable::{MemIter, Memtable};
+use crate::read::level_iter::LevelIter;
+use crate::read::merge::{Merge, Source};
+use crate::read::run::{Run, RunIter, RunLimits};
+use crate::read::visible::{SearchEnd, Visible};
+use beachdb_base::SequenceNumber;
+use beachdb_base::limits::SCAN_SLICE_STEPS;
+use beachdb_sstable::Fetch;
+use std::sync::Arc;
+
+/// Entries of the first run: a short walk should cost little.
+const FIRST_RUN: usize = 16;
+/// Bytes of a run.
+const RUN_BYTES: usize = 1 << 20;
+/// The run's place among the sources.
+const RUN: usize = 0;
+
+/// Where a step ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stand {
+    /// At an entry.
+    Entry,
+    /// Past the bounds, or there is nothing more.
+    End,
+    /// The walk needs the engine to continue. Call [`Walk::renew`], then [`Walk::go`].
+    Renew,
+    /// The walk reached its step limit without finding an entry. [`Walk::go_on`] continues it.
+    Limit,
+}
+
+/// A reader's position in the engine, which moves forwards or backwards by one key.
+pub struct Walk {
+    seq: SequenceNumber,
+    /// The inclusive start of the range.
+    start: Vec<u8>,
+    /// The exclusive end of the range, if it has one.
+    end: Option<Vec<u8>>,
+    visible: Visible<'static>,
+    /// The generation of the active memtable from which the run was copied.
+    generation: u64,
+    /// Forwards the run holds the keys below this one, backwards those from this one on; `None`:
+    /// all in the bounds.
+    run_bound: Option<Vec<u8>>,
+    run_entries: usize,
+    back: bool,
+    next: Next,
+    /// Keys that one move may look at.
+    pub most_steps: usize,
+    /// The steps that remain for the current move.
+    steps: usize,
+    garbage: Option<GarbageSink>,
+    /// The key of the last seek. It is empty if the seek was to the last key of all.
+    origin: Vec<u8>,
+}
+
+/// What [`Walk::go`] does first.
+enum Next {
+    Step,
+    /// Install a new run, and seek all sources to this key.
+    Seek(RunIter, Option<Vec<u8>>),
+    /// Install a new run, and seek only that run to this key.
+    Replace(RunIter, Vec<u8>),
+}
+
+/// All sources, with an empty run.
+fn visible_for(
+    cx: &Context,
+    start: &[u8],
+    end: Option<&[u8]>,
+    seq: SequenceNumber,
+) -> Visible<'static> {
+    let mut sources = vec![Source::Run(RunIter::new(Arc::default()))];
+    let is_wanted = |m: &&Arc<Memtable>| !m.is_empty() && end.is_none_or(|end| start < end);
+    let frozen = cx.memtables.frozen().iter().rev().map(|f| &f.memtable).filter(is_wanted);
+    sources.extend(frozen.map(|m| Source::Frozen(MemIter::new(Arc::clone(m)))));
+
+    let wanted = cx.versions.current().level(0).iter();
+    let wanted = wanted.filter(|t| t.meta.smallest_seq <= seq.0 && t.overlaps(start, end));
+    sources.extend(wanted.map(|t| {
+        // `LevelIter` opens the sstable at the first seek, when the engine is no longer borrowed.
+        let sstables = std::iter::once(Arc::clone(t)).collect();
+        Source::Level(LevelIter::new(sstables, 0..1, Fetch::Scan).for_reader_at(seq))
+    }));
+
+    for level in 1..MAX_LEVELS {
+        let range = cx.versions.current().overlapping(level, start, end);
+        if !range.is_empty() {
+            let sstables = Arc::clone(cx.versions.current().level(level));
+            sources.push(Source::Level(
+                LevelIter::new(sstables, range, Fetch::Scan).for_reader_at(seq),
+            ));
+        }
+    }
+    Visible::new(Merge::new(sources), Arc::clone(cx.range_deletes.all()), seq)
+        .for_scan(false, cx.horizon())
+}
+
+impl Drop for Walk {
+    fn drop(&mut self) {
+        self.report_garbage();
+    }
+}
+
+impl Walk {
+    pub(crate) fn new(
+        cx: &Context,
+        start: &[u8],
+        end: Option<&[u8]>,
+        seq: SequenceNumber,
+        garbage: Option<GarbageSink>,
+    ) -> Self {
+        // A seek needs a non-empty key. No key is empty, so the range stays the same.
+        let start = if start.is_empty() { &[0] } else { start };
+        Self {
+            seq,
+            start: start.to_vec(),
+            end: end.map(<[u8]>::to_vec),
+            visible: visible_for(cx, start, end, seq),
+            generation: cx.memtables.generation(),
+            run_bound: None,
+            run_entries: FIRST_RUN,
+            back: false,
+            next: Next::Step,
+            most_steps: usize::MAX,
+            steps: usize::MAX,
+            garbage,
+            origin: Vec::new(),
+        }
+    }
+
+    /// Prepares a move to the first entry in bounds at or after `key`, without I/O. [`Walk::go`]
+    /// makes the move.
+    pub fn aim(&mut self, engine: &Engine, key: &[u8]) {
+        let key = key.max(&self.start).to_vec();
+        self.aim_at(engine, false, Some(key));
+    }
+
+    /// Prepares a move to the last entry in bounds before `end` (`None` = the last of all), without
+    /// I/O. [`Walk::go`] makes the move.
+    pub(crate) fn aim_before(&mut self, engine: &Engine, end: Option<&[u8]>) {
+        let end = match (end, &self.end) {
+            (Some(end), Some(own)) => Some(end.min(own)),
+            (end, own) => end.or(own.as_deref()),
+        };
+        let end = end.map(<[u8]>::to_vec);
+        self.aim_at(engine, true, end);
+    }
+
+    fn aim_at(&mut self, engine: &Engine, back: bool, at: Option<Vec<u8>>) {
+        self.report_garbage();
+        self.origin.clear();
+        self.origin.extend_from_slice(at.as_deref().unwrap_or_default());
+
+        self.run_entries = FIRST_RUN;
+        self.back = back;
+        self.take_sources(engine);
+        let run = self.next_run(engine, at.as_deref());
+        self.next = Next::Seek(run, at);
+        self.steps = self.most_steps;
+    }
+
+    /// Reports the deleted keys between the last seek and the present position.
+    fn report_garbage(&mut self) {
+        let (Some(sink), deleted @ 1..) = (&self.garbage, self.visible.take_garbage()) else {
+            return;
+        };
+
+        // The position may be outside the bounds. An empty key stands for an open end.
+        let position = self.visible.resume();
+        let (start, end) =
+            if self.back { (&position, &self.origin) } else { (&self.origin, &position) };
+        let end = [Some(end), self.end.as_ref()].into_iter().flatten().filter(|it| !it.is_empty());
+        sink.report(start.max(&self.start), end.min().map(Vec::as_slice), deleted);
+    }
+
+    /// Reads from new sources if the active memtable was replaced.
+    fn take_sources(&mut self, engine: &Engine) -> bool {
+        let renewed = self.generation != engine.cx.memtables.generation();
+        if renewed {
+            self.generation = engine.cx.memtables.generation();
+            self.visible = visible_for(&engine.cx, &self.start, self.end.as_deref(), self.seq);
+        }
+        renewed
+    }
+
+    /// The next part of the active memtable: forwards from `at`, backwards before it.
+    fn next_run(&mut self, engine: &Engine, at: Option<&[u8]>) -> RunIter {
+        let limits = RunLimits {
+            live: self.run_entries,
+            bytes: RUN_BYTES,
+            keys_only: false,
+            keys: SCAN_SLICE_STEPS,
+            reverse: self.back,
+        };
+        self.run_entries = (self.run_entries * 4).min(SCAN_SLICE_STEPS);
+        let (start, end) = match at {
+            Some(key) if !self.back => (key, self.end.as_deref()),
+            end => (self.start.as_slice(), end),
+        };
+        let (run, bound) = Run::copy(engine.cx.memtables.active(), start, end, self.seq, limits);
+        self.run_bound = bound;
+        self.steps = self.steps.saturating_sub(run.newer());
+        RunIter::new(Arc::new(run))
+    }
+
+    /// Prepares to continue after [`Stand::Renew`], without I/O. [`Walk::go`] makes the move.
+    pub fn renew(&mut self, engine: &Engine) {
+        let Some(bound) = self.run_bound.take() else { return };
+        let renewed = self.take_sources(engine);
+        let run = self.next_run(engine, Some(&bound));
+        self.next = if renewed { Next::Seek(run, Some(bound)) } else { Next::Replace(run, bound) };
+    }
+
+    /// Makes the prepared move. It may wait for the disk, so it does not borrow the engine.
+    pub fn go(&mut self) -> Result<Stand, EngineError> {
+        match std::mem::replace(&mut self.next, Next::Step) {
+            Next::Step => {}
+            Next::Replace(run, bound) => self.visible.replace(RUN, Source::Run(run), &bound)?,
+            Next::Seek(run, at) => {
+                self.visible.set_source(RUN, Source::Run(run));
+                match at {
+                    Some(key) if !self.back => self.visible.seek(&key)?,
+                    end => self.visible.seek_back(end.as_deref())?,
+                }
+            }
+        }
+        self.find(self.steps)
+    }
+
+    /// Goes on after [`Stand::Limit`].
+    pub fn go_on(&mut self) -> Result<Stand, EngineError> {
+        self.find(self.most_steps)
+    }
+
+    /// Moves to the next entry in the direction of the last seek.
+    #[inline]
+    pub fn step(&mut self) -> Result<Stand, EngineError> {
+        self.visible.pass();
+        self.find(self.most_steps)
+    }
+
+    #[inline]
+    fn find(&mut self, mut steps: usize) -> Result<Stand, EngineError> {
+        let bound = self.run_bound.as_deref();
+        let (start, end) = match self.back {
+            false => (self.start.as_slice(), bound.or(self.end.as_deref())),
+            true => (bound.unwrap_or(&self.start), self.end.as_deref()),
+        };
+        let found = self.visible.find(start, end, &mut steps)?;
+        if found == SearchEnd::Entry {
+            return Ok(Stand::Entry);
+        }
+        self.steps = steps;
+        Ok(match found {
+            SearchEnd::End if self.run_bound.is_none() => Stand::End,
+            _ if steps == 0 => Stand::Limit,
+            _ => Stand::Renew,
+        })
+    }
+
+    /// Whether it goes backwards.
+    #[must_use]
+    pub const fn is_back(&self) -> bool {
+        self.back
+    }
+
+    /// Gives access to the current entry.
+    #[must_use]
+    pub const fn visible(&self) -> &Visible<'static> {
+        &self.visible
+    }
+}
