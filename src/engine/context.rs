@@ -6,8 +6,8 @@
 use crate::jobs::{Jobs, Written};
 use crate::manifest::edit::VersionEdit;
 use crate::manifest::version::LiveTable;
-use crate::manifest::version_set::Versions;
-use crate::memtable::list::Memtables;
+use crate::manifest::version_set::VersionSet;
+use crate::memtable::list::MemtableList;
 use crate::options::TableFormat;
 use crate::range_delete::LiveRangeDeletes;
 use crate::space::history::History;
@@ -31,8 +31,8 @@ pub(crate) struct Context {
     pub clock: Arc<dyn Clock>,
     pub jobs: Jobs,
     pub dir: TableDir,
-    pub memtables: Memtables,
-    pub versions: Versions,
+    pub memtables: MemtableList,
+    pub versions: VersionSet,
     pub history: History,
     pub range_deletes: LiveRangeDeletes,
     pub owned: OwnedKeys,
@@ -43,7 +43,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub fn new(env: &Env, options: EngineOptions, dir: TableDir, versions: Versions) -> Self {
+    pub fn new(env: &Env, options: EngineOptions, dir: TableDir, versions: VersionSet) -> Self {
         Self {
             writes_dense: false,
             compresses_dense: false,
@@ -51,7 +51,7 @@ impl Context {
             clock: Arc::clone(&env.clock),
             jobs: Jobs::new(env),
             dir,
-            memtables: Memtables::new(versions.durable(), options.memtable_bytes),
+            memtables: MemtableList::new(versions.durable(), options.memtable_bytes),
             history: History::default(),
             range_deletes: LiveRangeDeletes::new(versions.durable(), false),
             owned: OwnedKeys::default(),

@@ -3,7 +3,7 @@
 //! ```text
 //!  Engine ─▶ Reads   Flush   Compaction   Incoming   Outgoing      none of them calls another
 //!              └───────┴─────────┬───────────┴──────────┘
-//!             Context: Memtables, Versions, History, LiveRangeDeletes, UnusedFiles, Jobs
+//!             Context: MemtableList, VersionSet, History, LiveRangeDeletes, UnusedFiles, Jobs
 //! ```
 //!
 //! The rules between the parts are in this file:

@@ -9,7 +9,7 @@
 
 use super::policy::{BOTTOM, Pick, Reason, View};
 use crate::manifest::version::LiveTable;
-use crate::manifest::version_set::Versions;
+use crate::manifest::version_set::VersionSet;
 use beachdb_base::LogIndex;
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl Manual {
     }
 
     /// The first file number that is younger than the request; `None` until its data is flushed.
-    pub fn begin(&mut self, versions: &mut Versions) -> Option<u64> {
+    pub fn begin(&mut self, versions: &mut VersionSet) -> Option<u64> {
         if versions.durable().applied.0 < self.after {
             return None;
         }

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::error::EngineError;
 use crate::manifest::state::State;
 use crate::manifest::version::Version;
-use crate::manifest::version_set::Versions;
+use crate::manifest::version_set::VersionSet;
 use crate::manifest::{self, Manifest, TMP_SUFFIX, parse_table_file_name, remove_or_warn};
 use crate::space::table_dir::TableDir;
 use crate::space::unused_files::UnusedFiles;
@@ -138,7 +138,12 @@ impl DirContents {
     }
 
     fn into_context(self, env: &Env, options: EngineOptions) -> Context {
-        Context::new(env, options, self.dir, Versions::new(self.state, self.version, self.manifest))
+        Context::new(
+            env,
+            options,
+            self.dir,
+            VersionSet::new(self.state, self.version, self.manifest),
+        )
     }
 }
 

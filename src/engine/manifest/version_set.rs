@@ -1,4 +1,4 @@
-//! [`Versions`]: the durable state, its sstables, the manifest, and the file numbers.
+//! [`VersionSet`]: the durable state, its sstables, the manifest, and the file numbers.
 //!
 //! ```text
 //!  prepare ─▶ write ─▶ job ─▶ finish ─▶ the edit is part of the state
@@ -26,7 +26,7 @@ use std::sync::Arc;
 const NUMBERS_AT_ONCE: u64 = 1_024;
 
 /// The flushed part of the engine.
-pub(crate) struct Versions {
+pub(crate) struct VersionSet {
     current: Arc<Version>,
     durable: Arc<State>,
     /// The lowest unused file number. It is never below `durable.next_file`.
@@ -40,7 +40,7 @@ pub(crate) struct Versions {
     pending: Option<Change>,
 }
 
-impl Versions {
+impl VersionSet {
     pub fn new(state: State, version: Version, manifest: Manifest) -> Self {
         Self {
             current: Arc::new(version),
@@ -139,7 +139,7 @@ impl Versions {
         jobs.write_manifest(manifest, move |manifest| manifest.install(&change, rotate_bytes))
     }
 
-    /// Takes the result of [`Versions::write`]. `added` are the new sstables of the edit.
+    /// Takes the result of [`VersionSet::write`]. `added` are the new sstables of the edit.
     pub fn finish(&mut self, done: Written, added: &[Arc<LiveTable>]) -> Result<(), EngineError> {
         self.take_back(done)?;
 

@@ -1,4 +1,5 @@
-//! The engine's write path: [`Memtables`] applies log entries and assigns their sequence numbers.
+//! The engine's write path: [`MemtableList`] applies log entries and assigns their sequence
+//! numbers.
 //!
 //! Every write is inserted into the *active* memtable, a sorted table in memory. A full memtable is
 //! *frozen*: it becomes immutable, and an empty one takes its place. Frozen memtables still serve
@@ -45,7 +46,7 @@ pub(crate) struct Frozen {
 
 /// The part of the engine that is not flushed.
 #[derive(Default)]
-pub(crate) struct Memtables {
+pub(crate) struct MemtableList {
     active: Memtable,
     frozen: VecDeque<Frozen>,
     /// Flushed memtables with their bytes. Readers may still hold them.
@@ -73,7 +74,7 @@ pub(crate) struct Memtables {
     deletes: u64,
 }
 
-impl Memtables {
+impl MemtableList {
     /// Empty memtables that continue after the flushed state.
     pub fn new(&State { applied, last_seq, .. }: &State, max_bytes: usize) -> Self {
         Self { applied, last_seq, max_bytes, numbers_rows: true, ..Self::default() }
@@ -266,7 +267,7 @@ impl Memtables {
         Applied { first_seq: seq, last_seq }
     }
 
-    /// Like [`Memtables::apply_together`], for deletes of ascending keys.
+    /// Like [`MemtableList::apply_together`], for deletes of ascending keys.
     pub fn delete_together(&mut self, keys: &[bytes::Bytes], internal: &[InternalOp]) {
         let numbers_rows = self.numbers_rows || beachdb_base::planted!(RowTakesRevision);
         if !keys.is_empty() || (numbers_rows && !internal.is_empty()) {

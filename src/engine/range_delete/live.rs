@@ -16,7 +16,7 @@ use super::{RangeDelete, RangeDeletes};
 use crate::manifest::edit::{MAX_LEVELS, TableMeta, VersionEdit};
 use crate::manifest::state::State;
 use crate::manifest::version::Version;
-use crate::manifest::version_set::Versions;
+use crate::manifest::version_set::VersionSet;
 use crate::space::history::History;
 use beachdb_base::SequenceNumber;
 use std::collections::BTreeSet;
@@ -183,7 +183,7 @@ impl LiveRangeDeletes {
     ///
     /// With a history, all range deletes above the horizon stay. Each of the others is a change
     /// that a reader below the horizon could miss, so dropping it also raises `oldest_readable`.
-    pub fn settle(&self, edit: &mut VersionEdit, versions: &Versions, history: &History) {
+    pub fn settle(&self, edit: &mut VersionEdit, versions: &VersionSet, history: &History) {
         let durable = versions.durable();
         if edit.range_deletes.is_empty() && durable.range_deletes.is_empty() {
             return;

@@ -5,7 +5,7 @@
 use crate::EngineStats;
 use crate::jobs::Jobs;
 use crate::manifest::version::LiveTable;
-use crate::manifest::version_set::Versions;
+use crate::manifest::version_set::VersionSet;
 use crate::manifest::{remove_or_warn, tmp};
 use crate::space::gradual_removal::{GradualRemoval, STEP_NS};
 use crate::space::table_dir::TableDir;
@@ -54,7 +54,7 @@ impl UnusedFiles {
 
     /// Removes files that are no longer in use. Must be cheap, because every tick and completion
     /// calls it.
-    pub fn sweep(&mut self, dir: &TableDir, versions: &Versions, jobs: &Jobs) {
+    pub fn sweep(&mut self, dir: &TableDir, versions: &VersionSet, jobs: &Jobs) {
         if self.obsolete.is_empty() && self.received.is_empty() && self.orphans.is_empty() {
             return;
         }

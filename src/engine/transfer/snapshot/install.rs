@@ -9,7 +9,7 @@ use crate::manifest::state::State;
 use crate::manifest::tmp;
 use crate::manifest::version::{Difference, Version, check_properties};
 use crate::memtable::Memtable;
-use crate::memtable::list::Memtables;
+use crate::memtable::list::MemtableList;
 use crate::range_delete::LiveRangeDeletes;
 use crate::read::read_internal_rows;
 use crate::space::table_dir::TableDir;
@@ -311,7 +311,7 @@ pub(super) fn check_sstable(
 }
 
 /// Refuses a snapshot that is not newer than the applied entries.
-fn check_newer(memtables: &Memtables, body: &SnapshotBody) -> Result<(), String> {
+fn check_newer(memtables: &MemtableList, body: &SnapshotBody) -> Result<(), String> {
     let SnapshotBody { applied_index: index, last_seq: seq, .. } = *body;
     let applied = memtables.applied().0;
     if index <= applied {
