@@ -116,7 +116,6 @@ pub use stats::{EngineStats, LevelStats, StallStats, Work};
 pub use {
     compaction::{MAX_WRITE_STALL_NS, Pressure, StallReason},
     engine::Engine,
-    manifest::edit,
     options::EngineOptions,
     read::ahead::{AheadKey, ReadAhead, TableVersions},
     read::changes::{ChangesJob, ChangesRead},

@@ -31,8 +31,9 @@ use beachdb_base::limits::{
 use beachdb_base::raft_message::Message;
 use beachdb_base::{Membership, NodeId, ReplicaId, SequenceNumber, checksum};
 use beachdb_engine::checkpoint::Description;
-use beachdb_engine::edit::{State, VersionEdit};
 use beachdb_engine::manifest;
+use beachdb_engine::manifest::State;
+use beachdb_engine::manifest::edit::VersionEdit;
 use beachdb_engine::snapshot::SnapshotBody;
 use beachdb_env::sim::SimDisk;
 use beachdb_env::{Disk, File, IoResult};
@@ -498,8 +499,8 @@ pub fn raft_log_segment(data: &[u8]) {
     }
 }
 
-/// `engine::edit`: a version edit has one spelling, and what can be applied can be written as one
-/// full edit.
+/// `engine::manifest::edit`: a version edit has one spelling, and what can be applied can be
+/// written as one full edit.
 pub fn edit(data: &[u8]) {
     let Ok(edit) = VersionEdit::decode(data) else { return };
     assert_eq!(edit.encode(), data, "one spelling of {edit:?}");

@@ -1,4 +1,5 @@
-//! Version edits: the records of the manifest. Applying them in order yields the [`State`].
+//! Version edits: the records of the manifest. Applying them in order yields the
+//! [`State`](super::State).
 //! `proto-spec/manifest.md` specifies their format.
 //!
 //! Invariants:
@@ -10,8 +11,6 @@
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::varint;
 use beachdb_base::{LogIndex, SequenceNumber, Term};
-
-pub use super::state::State;
 
 /// The format version of an edit in which no range deletes share a sequence number.
 pub(crate) const EDIT_VERSION: u8 = 1;

@@ -46,9 +46,10 @@ pub(crate) mod state;
 pub mod version;
 pub(crate) mod version_set;
 
+pub use state::State;
+
 use super::error::EngineError;
 use crate::manifest::edit::{EditFault, VersionEdit};
-use crate::manifest::state::State;
 use beachdb_base::checksum;
 use beachdb_base::limits::MAX_RECORD_BYTES;
 use beachdb_env::{Disk, IoError, OpenMode};

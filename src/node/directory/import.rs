@@ -23,7 +23,7 @@ use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_SESSIONS};
 use beachdb_base::timeline::{Choice, Moment};
 use beachdb_base::{InternalOp, KeyVersion, LeaseId, LogIndex, Membership, SequenceNumber, Term};
-use beachdb_engine::edit::State;
+use beachdb_engine::manifest::State;
 use beachdb_engine::{BulkLoad, Engine, EngineOptions, ScanOptions};
 use beachdb_env::Env;
 use std::collections::BTreeMap;

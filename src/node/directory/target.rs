@@ -30,7 +30,7 @@ use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
 use beachdb_base::region::KeysChange;
 use beachdb_base::{LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, Term};
 use beachdb_engine::checkpoint::{self, CheckpointError, ENGINE_DIR};
-use beachdb_engine::edit::State;
+use beachdb_engine::manifest::State;
 use beachdb_env::{Disk, Env, IoResult, LockGuard};
 use std::path::{Path, PathBuf};
 

@@ -5,7 +5,7 @@ use super::log_files;
 use beachdb_base::KeyVersion;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::internal_key::unpack_trailer;
-use beachdb_engine::edit::State;
+use beachdb_engine::manifest::State;
 use beachdb_engine::memtable::{MemIter, Memtable};
 use beachdb_engine::{Engine, manifest};
 use beachdb_env::sim::SimDisk;

@@ -5,9 +5,9 @@
 //! fault, and exits with 1.
 
 use beachdb_engine::EngineError;
-use beachdb_engine::edit::{MAX_LEVELS, RangeDelete, State, TableMeta, VersionEdit};
+use beachdb_engine::manifest::edit::{MAX_LEVELS, RangeDelete, TableMeta, VersionEdit};
 use beachdb_engine::manifest::{
-    CURRENT, FoundEdit, decode_current, parse_table_file_name, read_current, replay,
+    CURRENT, FoundEdit, State, decode_current, parse_table_file_name, read_current, replay,
     table_file_name,
 };
 use beachdb_env::os::OsDisk;

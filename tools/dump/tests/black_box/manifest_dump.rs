@@ -6,8 +6,8 @@
 
 use crate::golden::{assert_golden, files, here, out};
 use beachdb_base::{LogIndex, SequenceNumber, Term};
-use beachdb_engine::edit::{RangeDelete, State, TableMeta, VersionEdit};
-use beachdb_engine::manifest::{Change, Manifest};
+use beachdb_engine::manifest::edit::{RangeDelete, TableMeta, VersionEdit};
+use beachdb_engine::manifest::{Change, Manifest, State};
 use beachdb_env::os::OsDisk;
 use beachdb_wal::{LogKind, LogPos, SegmentHeader};
 use serde_json::{Value, json};
