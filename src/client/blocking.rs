@@ -8,7 +8,7 @@ mod wire;
 pub(crate) use progress::Progress;
 pub(crate) use wire::BlockingWire;
 
-use crate::core::connection::Broken;
+use crate::core::attempt::Broken;
 use crate::core::keeper::Keeper;
 use crate::core::{Addresses, Caller, Driver};
 use crate::{ClientOptions, Login, locked, names};

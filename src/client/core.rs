@@ -12,15 +12,17 @@
 //! |---|---|
 //! | `caller`, `driver`, `signal` | The state of a call, and what it needs from its surroundings |
 //! | `route`, `connect`, `leader` | Which node to use |
-//! | `home`, `lineage` | Which cluster to use |
+//! | `home`, `lineage`, `binding` | Which cluster and region to use |
 //! | `connection`, `inbox` | HELLO, the login, and the frames of the replies |
-//! | `call`, `deadline` | Attempts, retries, and their time |
+//! | `call`, `attempt`, `deadline` | Attempts, retries, and their time |
 //! | `keys`, `session`, `scan`, `watch` | Reads and writes |
 //! | `lease`, `keeper`, `tenure` | Leases and their renewals |
 //! | `lock`, `place`, `queue`, `election` | Locks and elections |
 //!
 //! Invariant: no code here reads a clock, touches a socket, or starts a thread.
 
+pub(crate) mod attempt;
+pub(crate) mod binding;
 pub(crate) mod call;
 mod caller;
 pub(crate) mod connect;

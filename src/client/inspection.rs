@@ -1,8 +1,7 @@
 //! The calls with which `beachctl` and `beach-loadgen` look at single nodes and regions.
 
 use crate::blocking::block_on;
-use crate::core::call::Attempt;
-use crate::core::connect::Subject;
+use crate::core::attempt::{Attempt, Subject};
 use crate::{Client, ClientError, ClientOptions, Effect, Home, Regions};
 use beachdb_proto::{Opcode, Request, Response, TraceRequest};
 

@@ -174,7 +174,7 @@ pub use {
 };
 
 use crate::core::Caller;
-use crate::core::connect::Subject;
+use crate::core::attempt::Subject;
 use crate::core::keys::{Write, check_key};
 use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, Secret};
@@ -286,7 +286,7 @@ impl Client {
 
     fn connected(
         options: ClientOptions,
-        binding: Option<regions::Binding>,
+        binding: Option<core::binding::Binding>,
         home: Home,
     ) -> Result<Self, ClientError> {
         let mut client = Self::configured(options)?;

@@ -31,8 +31,7 @@
 //!   sends.
 
 use crate::blocking::block_on;
-use crate::core::connect::Subject;
-use crate::core::connection::{Broken, Unanswered};
+use crate::core::attempt::{Broken, Subject, Unanswered};
 use crate::core::deadline::Limits;
 use crate::{Client, ClientError, Written};
 use beachdb_base::Nanos;

@@ -25,13 +25,11 @@
 //! A batch, a transaction, and a MULTI_GET must each stay within one region. Sequence numbers,
 //! read snapshots, and leases belong to one region.
 
-mod binding;
 mod spread;
 
-pub(crate) use binding::Binding;
-
 use crate::blocking::{block_on, left};
-use crate::core::connect::Subject;
+use crate::core::attempt::Subject;
+use crate::core::binding::Binding;
 use crate::core::deadline::TRIES_MIN;
 use crate::core::home::Home;
 use crate::core::session::without_session;

@@ -34,7 +34,7 @@
 //! the session's numbers on its own disk before each write.
 
 use crate::blocking::{Progress, block_on};
-use crate::core::call::BACKOFF;
+use crate::core::attempt::BACKOFF;
 use crate::core::keys::{Outcome, Write, check_batch};
 use crate::core::session::{Open, Verdict};
 use crate::{Client, ClientError, Ticket, Written};

@@ -2,7 +2,7 @@
 
 use super::runtime::Socket;
 use super::wire::{Requests, Work};
-use crate::core::connection::Broken;
+use crate::core::attempt::Broken;
 use crate::core::inbox::Inbox;
 use beachdb_tls::{ClientTls, Session};
 use bytes::{Buf, Bytes};

@@ -10,8 +10,8 @@
 //! - The connection closes when its last user has left it.
 
 use super::runtime::Runtime;
+use crate::core::attempt::{Broken, Unanswered};
 use crate::core::call::is_timeout;
-use crate::core::connection::{Broken, Unanswered};
 use crate::core::deadline::{Limits, after};
 use crate::core::{Health, Wire};
 use crate::locked;

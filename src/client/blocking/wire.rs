@@ -3,7 +3,7 @@
 use super::socket::Socket;
 use super::{CLOCK, left};
 use crate::ClientOptions;
-use crate::core::connection::{Broken, Unanswered};
+use crate::core::attempt::{Broken, Unanswered};
 use crate::core::deadline::{Limits, connect_deadline, handshake_deadline, with_grace};
 use crate::core::inbox::Inbox;
 use crate::core::{Health, Wire};

@@ -1,7 +1,6 @@
 //! The attempts of one request: which errors lead to a retry, at which node, and after what pause.
 
-use super::connect::Subject;
-use super::connection::Broken;
+use super::attempt::{Attempt, BACKOFF, Broken, LAST_BACKOFF, Subject};
 use super::deadline::Limits;
 use super::{Caller, Driver, Wire};
 use crate::ClientError;
@@ -12,25 +11,6 @@ use beachdb_proto::frame::FLAG_EXPLAIN;
 use beachdb_proto::named_leader;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
 use std::time::Duration;
-
-pub(crate) const LAST_BACKOFF: Duration = Duration::from_millis(200);
-/// The pauses between the attempts of one call.
-pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), LAST_BACKOFF);
-
-/// How one attempt ended without an answer.
-#[derive(Clone, Debug)]
-pub(crate) enum Attempt {
-    /// The server cannot have taken the request.
-    NotSent(String),
-    /// No connection was made, and a node has refused HELLO or AUTH with `BUSY`.
-    Busy(String),
-    /// The server may have taken the request.
-    Lost(String),
-    /// The server refused it and closes the connection.
-    Refused(ErrorReply),
-    /// The server does not speak the protocol.
-    Protocol(String),
-}
 
 impl<D: Driver> Caller<D> {
     /// Makes a request and waits for its answer, with the retries that are safe. An error reply

@@ -1,12 +1,12 @@
 //! [`Caller`]: the state with which a client makes one call at a time.
 
 use super::Driver;
+use super::binding::Binding;
 use super::connection::Connection;
 use super::home::Home;
 use super::keeper::Keeper;
 use super::route::Route;
 use crate::ClientOptions;
-use crate::regions::Binding;
 use beachdb_base::{ClusterUid, Nanos, RegionId};
 use beachdb_proto::ClusterIdentity;
 use std::sync::{Arc, Mutex, Weak};

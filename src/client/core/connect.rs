@@ -7,42 +7,16 @@
 mod moved;
 mod round;
 
-use super::call::Attempt;
-use super::connection::{Broken, Connection};
+use super::attempt::{Attempt, Broken, Subject};
+use super::binding::Binding;
+use super::connection::Connection;
 use super::deadline::with_grace;
 use super::lineage::{Relation, wrong_cluster};
 use super::{Addresses, Caller, Driver, Health, Wire};
-use crate::regions::Binding;
 use beachdb_base::address::Address;
 use beachdb_base::{Nanos, RegionId, planted};
-use beachdb_proto::Request;
 use round::Round;
 use std::net::SocketAddr;
-
-/// What the next request is about.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Subject {
-    /// Only a node of the client's cluster may answer the request.
-    Cluster,
-    /// A node that waits to join a cluster may also answer it.
-    Node,
-}
-
-impl Subject {
-    pub const fn of(request: &Request<'_>) -> Self {
-        match request {
-            Request::Hello(_)
-            | Request::Ping
-            | Request::Status
-            | Request::Stats
-            | Request::Members
-            | Request::Regions
-            | Request::Trace(_)
-            | Request::Monitor(_) => Self::Node,
-            _ => Self::Cluster,
-        }
-    }
-}
 
 impl<D: Driver> Caller<D> {
     /// Drops a connection that has failed since its last use. Before a request about the cluster,

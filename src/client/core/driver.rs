@@ -1,9 +1,7 @@
 //! [`Driver`] and [`Wire`]: all that the core needs from its surroundings.
 
 use super::Caller;
-use super::call::Attempt;
-use super::connect::Subject;
-use super::connection::{Broken, Unanswered};
+use super::attempt::{Attempt, Broken, Subject, Unanswered};
 use super::deadline::Limits;
 use super::keeper::Keeper;
 use crate::ClientOptions;

@@ -1,6 +1,6 @@
 //! [`Inbox`]: turns the bytes of a connection into replies.
 
-use super::connection::Broken;
+use super::attempt::Broken;
 use beachdb_base::change::ChangeKind;
 use beachdb_base::txn::{OpResult, TxnResult};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FrameHeader};

@@ -13,7 +13,7 @@
 //! - All leases of a keeper come from one cluster. They end if an unrelated cluster replaces it.
 //! - The renewals run while there are handles. If their runtime shuts down, the leases end.
 
-use super::call::{BACKOFF, LAST_BACKOFF};
+use super::attempt::{BACKOFF, LAST_BACKOFF};
 use super::deadline::after;
 use super::home::Home;
 use super::signal::{Listener, Signal};

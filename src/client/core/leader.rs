@@ -4,8 +4,7 @@
 //!   a new leader, which it may be able to reach.
 //! - A pipeline never sends a write twice, so a redirect would fail a whole window of writes.
 
-use super::call::Attempt;
-use super::connect::Subject;
+use super::attempt::{Attempt, Subject};
 use super::{Caller, Driver};
 use beachdb_base::Nanos;
 use std::time::Duration;

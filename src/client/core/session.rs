@@ -1,6 +1,6 @@
 //! The rules of exactly-once writes. [`crate::session`] states their invariants.
 
-use super::call::BACKOFF;
+use super::attempt::BACKOFF;
 use super::home::Home;
 use super::keys::{Outcome, Write};
 use super::{Caller, Driver};

@@ -1,6 +1,6 @@
 //! [`Watcher`]: the rules of a watch. [`crate::watch`] states their invariants.
 
-use super::call::{BACKOFF, LAST_BACKOFF};
+use super::attempt::{BACKOFF, LAST_BACKOFF};
 use super::{Caller, Driver};
 use crate::{ChangesReply, ClientError, WatchOptions};
 use beachdb_base::change::Change;

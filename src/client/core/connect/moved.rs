@@ -3,10 +3,10 @@
 //! A lease keeper, a lock, or a watch holds a client of one region, and has no router that could
 //! give it new addresses.
 
+use crate::core::binding::Binding;
 use crate::core::connection::Connection;
 use crate::core::lineage::Relation;
 use crate::core::{Caller, Driver};
-use crate::regions::Binding;
 use beachdb_base::{Nanos, RegionId};
 
 impl<D: Driver> Caller<D> {

@@ -1,8 +1,8 @@
 //! [`Round`]: the results of one attempt at each endpoint, and what a client concludes from them.
 
 use crate::core::Wire;
-use crate::core::call::Attempt;
-use crate::core::connection::{Broken, Connection};
+use crate::core::attempt::{Attempt, Broken};
+use crate::core::connection::Connection;
 use crate::core::home::Home;
 use beachdb_base::RegionId;
 use beachdb_proto::{ErrorCode, ErrorReply};

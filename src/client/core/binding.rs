@@ -1,8 +1,9 @@
 //! [`Binding`]: keeps the connections of a router's client within one region.
 
-use crate::core::Wire;
-use crate::core::connection::{Broken, Connection};
-use crate::core::home::Home;
+use super::Wire;
+use super::attempt::Broken;
+use super::connection::Connection;
+use super::home::Home;
 use beachdb_base::region::RegionMap;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_proto::{ErrorCode, HelloReply, RegionsReply, Request, Response};
