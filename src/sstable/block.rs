@@ -11,8 +11,8 @@
 use super::error::Fault;
 use super::format::{BLOCK_HEADER_BYTES, BlockType, Compression, compress_block};
 use super::frames::Frames;
-use beachdb_base::internal_key::{self, Head};
-use beachdb_base::{prefetch, varint};
+use beachdb_base::internal_key::{self, Head, ValueKind};
+use beachdb_base::{KeyVersion, SequenceNumber, prefetch, varint};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -678,6 +678,32 @@ impl Cursor {
 
     pub(super) const fn block(&self) -> &Block {
         &self.block
+    }
+}
+
+/// The sequence number and the kind of an entry. It is damaged if its kind is unknown, or if the
+/// header before its value is not valid.
+#[inline]
+pub(super) fn check_entry(
+    block: &Block,
+    value: &Range<usize>,
+    trailer: u64,
+) -> Result<(SequenceNumber, ValueKind), Fault> {
+    match internal_key::unpack_trailer(trailer) {
+        Some((seq, ValueKind::Versioned)) => {
+            let stored = block.bytes(value.clone());
+            if KeyVersion::decode(trailer, stored).is_none() {
+                let found = format!("{:02x?}", &stored[..stored.len().min(8)]);
+                return Err(block.fault(value.start, "the version of a key", found));
+            }
+            Ok((seq, ValueKind::Versioned))
+        }
+        Some(known) => Ok(known),
+        None => {
+            let expected = "a kind of 1 (put), 2 (delete), or 3 (versioned put)";
+            let at = value.start.saturating_sub(1);
+            Err(block.fault(at, expected, format!("{}", trailer & 0xff)))
+        }
     }
 }
 

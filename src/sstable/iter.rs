@@ -43,6 +43,20 @@ enum Place {
 /// The value of `past_from` in an sstable without a past.
 const NEVER: u64 = u64::MAX;
 
+impl Table {
+    /// An iterator over all versions, without a position until a seek.
+    #[must_use]
+    pub fn iter(self: &Arc<Self>) -> TableIter {
+        self.iter_with(Fetch::Scan)
+    }
+
+    /// Like [`Table::iter`], but `fetch` decides how the disk and the cache are used.
+    #[must_use]
+    pub fn iter_with(self: &Arc<Self>, fetch: Fetch) -> TableIter {
+        TableIter::new(Arc::clone(self), fetch)
+    }
+}
+
 impl TableIter {
     pub(super) fn new(table: Arc<Table>, fetch: Fetch) -> Self {
         let past_from = if table.index.blocks(Section::Past).is_empty() { NEVER } else { 0 };

@@ -4,10 +4,9 @@
 //! Transactions and conditions ask for the version of each key that they name. With values of 256
 //! bytes, the cache holds the versions of ten times as many keys in this form.
 
-use super::block::Block;
+use super::block::{Block, check_entry};
 use super::error::Fault;
 use super::format::{BlockHandle, BlockType};
-use super::table::check_entry;
 use beachdb_base::key_version::header_len;
 use beachdb_base::varint;
 

@@ -18,6 +18,7 @@
 //! | `frames` | the memory of cached blocks |
 //! | [`tables`] | [`TableCache`]: opens sstables at their first read, within a bound |
 //! | [`iter`], `section_iter` | [`TableIter`], and the iterator over one section |
+//! | `sequence_iter` | [`SequenceIter`]: finds the versions in a range of sequence numbers |
 //! | `read_ahead` | reads several consecutive blocks at once, for scans |
 //! | [`verify`] | checks a whole sstable; walks damaged files for `sst_dump` |
 //!
@@ -50,6 +51,7 @@ mod key_block;
 mod read_ahead;
 mod section;
 mod section_iter;
+mod sequence_iter;
 mod sequences;
 pub mod table;
 pub mod tables;
@@ -63,7 +65,8 @@ pub use error::{Fault, TableError};
 pub use filter::{BloomPolicy, FilterPolicy, FilterReader, NoFilter, Probe};
 pub use format::{Compression, Properties};
 pub use iter::TableIter;
-pub use sequences::{SequenceIndex, SequenceIter};
+pub use sequence_iter::SequenceIter;
+pub use sequences::SequenceIndex;
 pub use table::{Table, Wanted};
 pub use tables::{LazyTable, TableCache, TableCacheStats};
 

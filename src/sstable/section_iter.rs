@@ -2,13 +2,14 @@
 //!
 //! [`TableIter`](crate::TableIter) documents the methods that both types have.
 
-use super::block::{Block, Cursor};
+use super::block::{Block, Cursor, check_entry};
 use super::cache::Fetch;
 use super::error::{Fault, TableError};
 use super::read_ahead::ReadAhead;
 use super::section::Section;
-use super::table::{Table, check_entry};
-use super::values::{Reference, ValueReader};
+use super::table::Table;
+use super::table::value_reader::ValueReader;
+use super::values::Reference;
 use beachdb_base::internal_key::Head;
 use beachdb_base::key_version::header_len;
 use bytes::Bytes;

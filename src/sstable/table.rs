@@ -4,7 +4,9 @@
 //! from the block cache, or read when they are needed, by positional reads, so that one [`Table`]
 //! serves many threads.
 
-use super::block::{Block, Cursor};
+pub(crate) mod value_reader;
+
+use super::block::{Block, Cursor, check_entry};
 use super::cache::{BlockCache, Charge, Fetch};
 use super::dense::DenseProperties;
 use super::error::{Fault, TableError};
@@ -15,20 +17,19 @@ use super::format::{
     Properties, TypeByte, VERSION_AT, file_header,
 };
 use super::index::Index;
-use super::iter::TableIter;
 use super::key_block;
 use super::read_ahead::ReadAhead;
 use super::section::Section;
-use super::values::{Reference, ValueReader};
-use super::verify;
+use super::values::Reference;
+use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::{self, ValueKind};
 use beachdb_base::key_version::header_len;
-use beachdb_base::{KeyVersion, SequenceNumber};
 use beachdb_env::File;
 use bytes::{Buf, Bytes};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use value_reader::ValueReader;
 
 /// Most bytes that [`Table::prefetch`] reads.
 const MAX_PREFETCH_BYTES: u64 = 64 << 10;
@@ -464,24 +465,6 @@ impl Table {
         Ok((cursor.key().0.to_vec(), cursor.key().1))
     }
 
-    /// An iterator over all versions, without a position until a seek.
-    #[must_use]
-    pub fn iter(self: &Arc<Self>) -> TableIter {
-        self.iter_with(Fetch::Scan)
-    }
-
-    /// Like [`Table::iter`], but `fetch` decides how the disk and the cache are used.
-    #[must_use]
-    pub fn iter_with(self: &Arc<Self>, fetch: Fetch) -> TableIter {
-        TableIter::new(Arc::clone(self), fetch)
-    }
-
-    /// Reads every block from the disk, whatever the cache has, and checks everything the file
-    /// claims: checksums, order, separators, counts, filter.
-    pub fn verify(&self) -> Result<(), TableError> {
-        verify::verify(self)
-    }
-
     /// The separator of data block `i`, which exists (at or after its last key, before the next
     /// block's first), and its handle, which lies in the data area.
     ///
@@ -608,32 +591,6 @@ pub(super) const BEFORE_ALL_VERSIONS: u64 = u64::MAX - 1;
 #[inline]
 fn seek_trailer(seq: SequenceNumber) -> u64 {
     internal_key::seek_trailer(seq).min(BEFORE_ALL_VERSIONS)
-}
-
-/// The sequence number and the kind of an entry. It is damaged if its kind is unknown, or if the
-/// header before its value is not valid.
-#[inline]
-pub(super) fn check_entry(
-    block: &Block,
-    value: &Range<usize>,
-    trailer: u64,
-) -> Result<(SequenceNumber, ValueKind), Fault> {
-    match internal_key::unpack_trailer(trailer) {
-        Some((seq, ValueKind::Versioned)) => {
-            let stored = block.bytes(value.clone());
-            if KeyVersion::decode(trailer, stored).is_none() {
-                let found = format!("{:02x?}", &stored[..stored.len().min(8)]);
-                return Err(block.fault(value.start, "the version of a key", found));
-            }
-            Ok((seq, ValueKind::Versioned))
-        }
-        Some(known) => Ok(known),
-        None => {
-            let expected = "a kind of 1 (put), 2 (delete), or 3 (versioned put)";
-            let at = value.start.saturating_sub(1);
-            Err(block.fault(at, expected, format!("{}", trailer & 0xff)))
-        }
-    }
 }
 
 /// Reads and checks the file header and the footer of a file of `bytes` bytes. Also returns the

@@ -6,7 +6,7 @@
 mod dense;
 mod sections;
 
-use super::block::{Block, Cursor};
+use super::block::{Block, Cursor, check_entry};
 use super::cache::Fetch;
 use super::error::{Fault, TableError};
 use super::filter::Probe;
@@ -15,7 +15,7 @@ use super::format::{
     FOOTER_BYTES, Properties, TypeByte, VERSION_AT,
 };
 use super::read_ahead::ReadAhead;
-use super::table::{Table, check_entry};
+use super::table::Table;
 use beachdb_base::internal_key::{self, ValueKind};
 use beachdb_env::File;
 use bytes::Bytes;
@@ -33,11 +33,14 @@ struct Totals {
     has_versioned: bool,
 }
 
-/// See [`Table::verify`].
-pub(super) fn verify(table: &Table) -> Result<(), TableError> {
-    let mut verification = Verification::new(table);
-    while !verification.step(table, u64::MAX)? {}
-    Ok(())
+impl Table {
+    /// Reads every block from the disk, whatever the cache has, and checks everything the file
+    /// claims: checksums, order, separators, counts, filter.
+    pub fn verify(&self) -> Result<(), TableError> {
+        let mut verification = Verification::new(self);
+        while !verification.step(self, u64::MAX)? {}
+        Ok(())
+    }
 }
 
 /// A [`Table::verify`] in steps, for a lane with other work. All steps must use the same sstable.

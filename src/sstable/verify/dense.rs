@@ -3,9 +3,10 @@
 use crate::block::{Block, Cursor};
 use crate::error::{Fault, TableError};
 use crate::format::{BLOCK_HEADER_BYTES, BlockType, Contents};
-use crate::sequences::Pairs;
+use crate::sequence_iter::Pairs;
 use crate::table::Table;
-use crate::values::{Reference, ValueReader};
+use crate::table::value_reader::ValueReader;
+use crate::values::Reference;
 use beachdb_base::hash::key_hash;
 use beachdb_base::key_version::header_len;
 
@@ -88,7 +89,9 @@ impl DenseCheck {
             }
         };
         // A reader's first read of the block must cover it, whichever value it wants.
-        if values.payload_bytes() as u64 > next.longest_block(table) {
+        if values.payload_bytes() as u64
+            > next.longest_block(table.properties().block_bytes, table.compression())
+        {
             return Err(misplaced());
         }
         Ok(&self.last.insert((next, values)).1)
