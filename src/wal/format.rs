@@ -1,4 +1,4 @@
-//! The encoding of segment headers and records, as specified in `proto-spec/wal.md`.
+//! The encoding of records, as specified in `proto-spec/wal.md`.
 //!
 //! Integers are big-endian. A record's checksum is seeded with its position and covers the header
 //! after the checksum field and the payload.
@@ -7,13 +7,10 @@
 //! can make the value look like a later group, and recovery then refuses a log that is only torn. A
 //! random seed for each log would prevent this, and needs a new format version.
 
-use super::error::{ADVICE, RecordFault, WalError};
-use super::lost_end;
 use beachdb_base::checksum;
-use beachdb_base::limits::{MAX_FILE_NUMBER, MAX_RECORD_BYTES};
+use beachdb_base::limits::MAX_RECORD_BYTES;
 use byteorder::{BigEndian, ByteOrder};
 use std::fmt;
-use std::path::Path;
 
 /// The format version in the segment header.
 pub const VERSION: u32 = 1;
@@ -304,130 +301,110 @@ pub(super) fn decode_record(
     Ok(record)
 }
 
-/// The header of a segment file.
+/// Whether logs of `kind` record their filled lengths and their clean end.
+pub(super) fn records_its_end(kind: LogKind) -> bool {
+    kind != LogKind::Manifest
+}
+
+/// Why the bytes at some offset are not a record. Whether that is the log's end, a torn write, or
+/// damage is decided by the watermarks ([`super::recovery`]), never by the fault itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SegmentHeader {
-    /// What kind of log it belongs to.
-    pub kind: LogKind,
-    /// Its id, never used before in this log. A manifest's id is its file number.
-    pub id: u64,
-    /// One past the index of the newest data at the time the segment was created.
-    pub first_index: u64,
-    /// The position in an older segment where this one takes over. Bytes before it are durable, and
-    /// bytes from there on are no longer part of the log. Zero for the first segment and for
-    /// manifests.
-    pub continues: LogPos,
-    /// The birth mark: the offset up to which this file was synced before it got its final name.
-    pub born_durable_to: u64,
-    /// The file's segment id before it was recycled, or 0 for a fresh file. Stale bytes of that
-    /// segment may follow the end of the log.
-    pub recycled_from: u64,
+pub enum RecordFault {
+    /// The file ends where a record could start.
+    EndOfFile,
+    /// Zeros: the zero-filled rest of a segment.
+    Zeros,
+    /// The file ends inside the record.
+    CutShort {
+        /// Bytes that the record needs.
+        need: u64,
+        /// Bytes that the file has from here.
+        have: u64,
+    },
+    /// The marker is missing.
+    Marker {
+        /// The four bytes in its place.
+        found: [u8; 4],
+    },
+    /// An unknown record kind.
+    Kind {
+        /// The byte.
+        found: u8,
+    },
+    /// Reserved bytes or padding are not zero.
+    Reserved,
+    /// A length beyond the limit, or not allowed for the kind.
+    Length {
+        /// The length field.
+        found: u32,
+        /// The longest allowed.
+        max: u32,
+    },
+    /// The checksum does not match.
+    Checksum {
+        /// The checksum computed from the bytes.
+        expected: u32,
+        /// The checksum stored in the header.
+        found: u32,
+    },
+    /// A group claims that the log was durable beyond the group's own position.
+    Watermark {
+        /// The claim.
+        found: LogPos,
+    },
 }
 
-impl SegmentHeader {
-    /// The bytes of the header.
+impl RecordFault {
+    /// Whether this is how an undisturbed log ends.
     #[must_use]
-    pub fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
-        self.encode_filled(0)
+    pub const fn is_clean_end(self) -> bool {
+        matches!(self, Self::EndOfFile | Self::Zeros)
     }
 
-    /// The bytes of the header of a file that has `filled_bytes` when it gets its name.
-    pub(super) fn encode_filled(&self, filled_bytes: u64) -> [u8; SEGMENT_HEADER_BYTES] {
-        let mut out = [0u8; SEGMENT_HEADER_BYTES];
-        out[..8].copy_from_slice(self.kind.magic());
-        BigEndian::write_u32(&mut out[12..16], VERSION);
-        BigEndian::write_u64(&mut out[16..24], self.id);
-        BigEndian::write_u64(&mut out[24..32], self.first_index);
-        BigEndian::write_u64(&mut out[32..40], self.continues.0);
-        BigEndian::write_u64(&mut out[40..48], LogPos::new(self.id, self.born_durable_to).0);
-        BigEndian::write_u64(&mut out[48..56], self.recycled_from);
-        if lost_end::is_recorded(self.kind) {
-            BigEndian::write_u64(&mut out[56..64], filled_bytes);
+    /// What should have been there.
+    #[must_use]
+    pub fn expected(&self) -> String {
+        match self {
+            Self::EndOfFile | Self::Zeros => "a record".into(),
+            Self::CutShort { need, .. } => format!("a record of {need} bytes"),
+            Self::Marker { .. } => format!("the record marker {}", hex(&MARKER)),
+            Self::Kind { .. } => "a record kind from 1 to 4".into(),
+            Self::Reserved => "zeros in the reserved bytes and the padding".into(),
+            Self::Length { max, .. } => format!("a payload of at most {max} bytes"),
+            Self::Checksum { expected, .. } => format!("checksum {expected:08x}"),
+            Self::Watermark { .. } => "a watermark below its group".into(),
         }
-        let crc = header_checksum(&out);
-        BigEndian::write_u32(&mut out[8..12], crc);
-        out
     }
 
-    /// Decodes the header of the file `path`; `kind` is the kind that is wanted, `None` for any.
-    pub fn decode(bytes: &[u8], kind: Option<LogKind>, path: &Path) -> Result<Self, WalError> {
-        let corrupt = |offset: u64, expected: String, found: String| WalError::Corrupt {
-            path: path.to_path_buf(),
-            offset,
-            expected,
-            found,
-            advice: ADVICE,
-        };
-        if bytes.len() < SEGMENT_HEADER_BYTES {
-            let expected = format!("a segment header of {SEGMENT_HEADER_BYTES} bytes");
-            return Err(corrupt(
-                0,
-                expected,
-                format!("the end of the file after {} bytes", bytes.len()),
-            ));
+    /// What was there.
+    #[must_use]
+    pub fn found(&self) -> String {
+        match self {
+            Self::EndOfFile => "the end of the file".into(),
+            Self::Zeros => "zeros".into(),
+            Self::CutShort { have, .. } => format!("the end of the file after {have} bytes"),
+            Self::Marker { found } => hex(found),
+            Self::Kind { found } => format!("kind {found}"),
+            Self::Reserved => "something else".into(),
+            Self::Length { found, .. } => format!("length {found}"),
+            Self::Checksum { found, .. } => format!("{found:08x} in the header"),
+            Self::Watermark { found } => format!("watermark {found}"),
         }
-        let bytes = &bytes[..SEGMENT_HEADER_BYTES];
-        let Some(found_kind) = LogKind::from_magic(&bytes[..8]) else {
-            let found = format!("\"{}\"", bytes[..8].escape_ascii());
-            let Some(kind) = kind else {
-                let path = path.to_path_buf();
-                let expected = "log";
-                return Err(WalError::WrongKind { path, expected, found });
-            };
-            let expected = format!("the magic \"{}\"", kind.magic().escape_ascii());
-            return Err(corrupt(0, expected, found));
-        };
-        let crc = header_checksum(bytes);
-        if crc != BigEndian::read_u32(&bytes[8..12]) {
-            let found = format!("{:08x} in the header", BigEndian::read_u32(&bytes[8..12]));
-            return Err(corrupt(8, format!("checksum {crc:08x}"), found));
-        }
-        if let Some(kind) = kind.filter(|&kind| kind != found_kind) {
-            return Err(WalError::WrongKind {
-                path: path.to_path_buf(),
-                expected: kind.extension(),
-                found: format!("a {} file", found_kind.extension()),
-            });
-        }
-        let version = BigEndian::read_u32(&bytes[12..16]);
-        if version != VERSION {
-            return Err(WalError::NewerVersion {
-                path: path.to_path_buf(),
-                found: version,
-                supported: VERSION,
-            });
-        }
-        let id = BigEndian::read_u64(&bytes[16..24]);
-        let born = LogPos(BigEndian::read_u64(&bytes[40..48]));
-        let continues = LogPos(BigEndian::read_u64(&bytes[32..40]));
-        let aligned = born.offset().is_multiple_of(8) && continues.offset().is_multiple_of(8);
-        if id > MAX_FILE_NUMBER {
-            let expected = format!("a segment id of at most {MAX_FILE_NUMBER:016x}");
-            return Err(corrupt(16, expected, format!("{id:016x}")));
-        }
-        // This also rejects an id of 0, because `continues` must name a lower id.
-        if born.segment() != id || continues.segment() >= id || !aligned {
-            let expected = "an id, a birth mark in this segment, and an older segment to continue";
-            return Err(corrupt(16, expected.into(), format!("id {id}, {born}, {continues}")));
-        }
-        Ok(Self {
-            kind: found_kind,
-            id,
-            first_index: BigEndian::read_u64(&bytes[24..32]),
-            continues,
-            born_durable_to: born.offset(),
-            recycled_from: BigEndian::read_u64(&bytes[48..56]),
-        })
+    }
+
+    pub(super) const fn length(found: u32, max: usize) -> Self {
+        Self::Length { found, max: max as u32 }
     }
 }
 
-/// The filled length in a valid `header`; 0 if it has none.
-pub(super) fn filled_bytes(header: &[u8; SEGMENT_HEADER_BYTES]) -> u64 {
-    BigEndian::read_u64(&header[56..64])
+impl std::fmt::Display for RecordFault {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "expected {}, found {}", self.expected(), self.found())
+    }
 }
 
-fn header_checksum(header: &[u8]) -> u32 {
-    checksum::extend(checksum::crc32c(&header[..8]), &header[12..])
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -465,39 +442,5 @@ mod tests {
         };
         assert_eq!(decode(at(64)), Ok(at(64)));
         assert_eq!(decode(at(72)), Err(RecordFault::Watermark { found: at(72) }));
-    }
-
-    #[test]
-    fn a_segment_header_with_impossible_positions_is_refused_although_its_sum_holds() {
-        let header = SegmentHeader {
-            kind: LogKind::Wal,
-            id: 7,
-            first_index: 1,
-            continues: LogPos::new(6, 72),
-            born_durable_to: 64,
-            recycled_from: 0,
-        };
-        let decode = |bytes: &[u8]| SegmentHeader::decode(bytes, None, Path::new("a.wal"));
-        for header in [header, SegmentHeader { id: MAX_FILE_NUMBER, ..header }] {
-            assert_eq!(decode(&header.encode()).unwrap(), header);
-        }
-        let continues = 32;
-        let born = 40;
-        let wrong = [
-            (continues, LogPos::new(7, 72)),
-            (continues, LogPos::new(6, 73)),
-            (born, LogPos::new(6, 64)),
-            (born, LogPos::new(7, 65)),
-        ];
-        for (at, pos) in wrong {
-            let mut bytes = header.encode();
-            BigEndian::write_u64(&mut bytes[at..at + 8], pos.0);
-            let crc = header_checksum(&bytes);
-            BigEndian::write_u32(&mut bytes[8..12], crc);
-            let error = decode(&bytes).expect_err("it cannot be");
-            assert!(error.is_corruption() && error.to_string().contains("birth mark"), "{error}");
-        }
-        let none = SegmentHeader { id: 0, continues: LogPos::ZERO, ..header };
-        assert!(decode(&none.encode()).unwrap_err().is_corruption());
     }
 }

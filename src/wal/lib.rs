@@ -40,13 +40,13 @@
 //! This crate is internal to BeachDB. Its API may change in any release.
 
 mod error;
+mod files;
 mod format;
-mod job;
 mod lost_end;
-mod maintenance;
 mod obsolete;
 pub mod recovery;
 pub mod segment;
+mod segment_header;
 mod verify;
 mod writer;
 
@@ -63,17 +63,19 @@ mod tests;
 #[cfg(test)]
 mod verify_tests;
 
-pub use error::{RecordFault, WalError};
+pub use error::WalError;
 pub use format::{
-    LogKind, LogPos, RECORD_HEADER_BYTES, Record, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
+    LogKind, LogPos, RECORD_HEADER_BYTES, Record, RecordFault, RecordKind, SEGMENT_HEADER_BYTES,
     VERSION, record_bytes,
 };
-pub use job::{GroupDone, GroupJob};
-pub use lost_end::was_left_open;
-pub use maintenance::{MaintenanceDone, MaintenanceJob};
 pub use obsolete::newest_state;
-pub use recovery::{Contents, Cut, RecoveryReport, open, open_remains, read, read_remains};
+pub use recovery::{
+    Contents, Cut, RecoveryReport, open, open_remains, read, read_remains, was_left_open,
+};
+pub use segment_header::SegmentHeader;
 pub use verify::LogCheck;
+pub use writer::job::{GroupDone, GroupJob};
+pub use writer::maintenance::{MaintenanceDone, MaintenanceJob};
 pub use writer::{AppendId, DataMark, MARK_EVERY_BYTES, Writer, retire_segments};
 
 use std::path::PathBuf;

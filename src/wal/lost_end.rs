@@ -12,10 +12,11 @@
 //! the first append. Releases that know neither fact leave it behind, but each of their opens
 //! begins a segment without a filled length. Neither fact is used if the newest segment is theirs.
 
-use super::error::{RecordFault, WalError};
-use super::format::{LogKind, LogPos, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
-use super::job::Failure;
-use super::recovery::RecoveryReport;
+use super::error::WalError;
+use super::files::Failure;
+use super::format::{
+    LogKind, LogPos, RECORD_HEADER_BYTES, RecordFault, SEGMENT_HEADER_BYTES, records_its_end,
+};
 use super::segment::{ScanEnd, SegmentReader};
 use beachdb_env::{DirEntry, Disk, IoResult, OpenMode};
 use std::path::{Path, PathBuf};
@@ -29,18 +30,6 @@ const WAL_ADVICE: &str = "the log was cut short, and acknowledged writes may be 
 
 /// This sorts before every segment, so a copy in the order of names takes the clean end first.
 const NAME_PREFIX: &str = "0000000000000000-";
-
-/// Whether logs of `kind` record their filled lengths and their clean end.
-pub(super) fn is_recorded(kind: LogKind) -> bool {
-    kind != LogKind::Manifest
-}
-
-/// Whether an open has found a log without a clean end.
-#[must_use]
-pub fn was_left_open(report: &RecoveryReport) -> bool {
-    let is_clean_end = |path: &PathBuf| path.extension().is_some_and(|it| it == "end");
-    report.segments > 0 && !report.removed.iter().any(is_clean_end)
-}
 
 /// The file that a clean close is about to create.
 pub(super) struct CleanEnd {
@@ -148,7 +137,7 @@ impl CleanEnds {
 /// The newest segment among `entries`, if the file ends inside its header.
 pub(super) fn headless(kind: LogKind, entries: &[DirEntry]) -> Option<&DirEntry> {
     let newest = entries.iter().rfind(|entry| kind.parse_file_name(&entry.name).is_some())?;
-    let is_headless = is_recorded(kind) && newest.len < SEGMENT_HEADER_BYTES as u64;
+    let is_headless = records_its_end(kind) && newest.len < SEGMENT_HEADER_BYTES as u64;
     is_headless.then_some(newest)
 }
 

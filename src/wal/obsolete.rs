@@ -8,8 +8,9 @@
 //! before which all data is below that index. The writer releases segments by the same rule.
 
 use super::error::WalError;
-use super::format::{LogKind, RecordKind, SegmentHeader};
+use super::format::{LogKind, RecordKind};
 use super::segment::SegmentReader;
+use super::segment_header::SegmentHeader;
 use beachdb_env::{Disk, OpenMode};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -31,18 +31,19 @@
 //! not accumulate segments.
 
 use super::Options;
-use super::error::{ADVICE, RecordFault, WalError};
-use super::format::{
-    self, LogKind, LogPos, RECORD_HEADER_BYTES, Record, RecordKind, SEGMENT_HEADER_BYTES,
-    SegmentHeader,
-};
-use super::job::{
+use super::error::{ADVICE, WalError};
+use super::files::{
     Failure, RESERVE_NAME, discard, fill_with_zeros, free_reserve, publish, temporary_path,
 };
+use super::format::{
+    self, LogKind, LogPos, RECORD_HEADER_BYTES, Record, RecordFault, RecordKind,
+    SEGMENT_HEADER_BYTES,
+};
 use super::lost_end::{self, CleanEnds};
-use super::maintenance::SPARE_EXTENSION;
 use super::obsolete;
 use super::segment::{ScanEnd, SegmentReader, new_group, scan};
+use super::segment_header::SegmentHeader;
+use super::writer::maintenance::SPARE_EXTENSION;
 use super::writer::{self, Parts, Segment, States, Writer};
 use beachdb_base::limits::{LOG_SHORT_SEGMENT_BYTES, MAX_SEGMENT_BYTES};
 use beachdb_env::{DirEntry, Disk, File, OpenMode};
@@ -903,6 +904,13 @@ impl From<Failure> for SegmentError {
     fn from(failure: Failure) -> Self {
         Self::Write(failure)
     }
+}
+
+/// Whether an open has found a log without a clean end.
+#[must_use]
+pub fn was_left_open(report: &RecoveryReport) -> bool {
+    let is_clean_end = |path: &PathBuf| path.extension().is_some_and(|it| it == "end");
+    report.segments > 0 && !report.removed.iter().any(is_clean_end)
 }
 
 #[cfg(test)]

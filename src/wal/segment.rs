@@ -3,12 +3,13 @@
 //!
 //! A reader holds one window of the file in memory: 256 KiB, or the one record that is larger.
 
-use super::error::{RecordFault, WalError};
+use super::error::WalError;
+use super::files::fill_with_zeros;
 use super::format::{
-    self, GROUP_ROW, LogKind, LogPos, RECORD_HEADER_BYTES, Record, RecordKind,
-    SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes,
+    self, GROUP_ROW, LogKind, LogPos, RECORD_HEADER_BYTES, Record, RecordFault, RecordKind,
+    SEGMENT_HEADER_BYTES, record_bytes,
 };
-use super::job::fill_with_zeros;
+use super::segment_header::{SegmentHeader, filled_bytes};
 use beachdb_env::{Disk, File, IoError, IoResult, OpenMode};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,7 +44,7 @@ impl SegmentReader {
         let got = file.read_at(0, &mut bytes)?;
         let header = SegmentHeader::decode(&bytes[..got], kind, file.path())?;
         let offset = SEGMENT_HEADER_BYTES as u64;
-        let filled_bytes = format::filled_bytes(&bytes);
+        let filled_bytes = filled_bytes(&bytes);
         Ok(Self { file, header, filled_bytes, file_len, offset, window: Vec::new(), window_at: 0 })
     }
 

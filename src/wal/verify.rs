@@ -6,8 +6,8 @@
 //! The writer may release or recycle a segment while it is read. Damage is therefore reported only
 //! if the segment is still part of the log, and rereading it from the start fails too.
 
-use super::error::{RecordFault, WalError};
-use super::format::{LogKind, LogPos};
+use super::error::WalError;
+use super::format::{LogKind, LogPos, RecordFault};
 use super::lost_end::CleanEnds;
 use super::recovery::{Chain, ChainSegment};
 use super::segment::{ScanEnd, SegmentReader, Watermark};

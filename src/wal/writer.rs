@@ -33,14 +33,18 @@
 //! - A failed sync is never retried, whatever its cause. The kernel may have discarded the writes,
 //!   and a second sync could report success without them.
 
+pub(crate) mod job;
+pub(crate) mod maintenance;
+
 use super::error::WalError;
-use super::format::{self, LogPos, RECORD_HEADER_BYTES, RecordKind, SegmentHeader, record_bytes};
-use super::job::{GroupDone, GroupJob, Reserve, Rotation, Work, Written};
-use super::lost_end::{self, CleanEnd};
-use super::maintenance::{Spares, WriteBack};
+use super::format::{self, LogPos, RECORD_HEADER_BYTES, RecordKind, record_bytes};
+use super::lost_end::CleanEnd;
+use super::segment_header::SegmentHeader;
 use super::{Options, segment::new_group};
 use beachdb_base::limits::{LOG_SHORT_SEGMENT_BYTES, MAX_GROUP_BYTES, MAX_SEGMENT_BYTES};
 use beachdb_env::{Disk, File, IoError};
+use job::{GroupDone, GroupJob, Reserve, Rotation, Work, Written};
+use maintenance::{Spares, WriteBack};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -119,8 +123,8 @@ pub struct Writer {
     last_marks: Vec<DataMark>,
     /// A truncation was appended and no data since.
     truncated: bool,
-    pub(super) spares: Spares,
-    pub(super) write_back: WriteBack,
+    spares: Spares,
+    write_back: WriteBack,
     /// Whether the next group may free the reserve, a file that sets space aside for a full disk.
     use_reserve: bool,
     /// Whether the next group begins a new segment, even if it fits in the present one.
@@ -253,7 +257,7 @@ impl Writer {
         Self {
             spares: Spares::new(parts.has_reserve),
             write_back: WriteBack::default(),
-            owes_clean_end: lost_end::is_recorded(parts.options.kind),
+            owes_clean_end: format::records_its_end(parts.options.kind),
             disk: parts.disk,
             options: parts.options,
             segments: parts.segments,

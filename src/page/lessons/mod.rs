@@ -42,7 +42,7 @@ const TORN_LOG: Lesson = Lesson {
     name: "torn-log",
     title: "A torn log",
     chapter: "docs/guide/1-log.md",
-    code: &["src/wal/writer.rs", "src/wal/job.rs", "src/wal/recovery.rs"],
+    code: &["src/wal/writer.rs", "src/wal/writer/job.rs", "src/wal/recovery.rs"],
     script: torn_log::record,
 };
 

@@ -9,19 +9,20 @@
 //! - The current segment file is full. A [`Rotation`] starts the next one.
 //! - The disk is full. Some groups may then use the space of the [`Reserve`] file.
 //!
-//! A job blocks, and can run on another thread than the [`Writer`](super::Writer). The writer
-//! learns the outcome only in [`Writer::group_done`](super::Writer::group_done).
+//! A job blocks, and can run on another thread than the [`Writer`](crate::Writer). The writer
+//! learns the outcome only in [`Writer::group_done`](crate::Writer::group_done).
 
-use super::Options;
-use super::format::{self, LogPos, SEGMENT_HEADER_BYTES, SegmentHeader};
-use super::lost_end::CleanEnd;
-use super::maintenance::SyncAhead;
-use super::writer::Group;
+use super::Group;
+use crate::Options;
+use crate::files::{Failure, discard, fill_with_zeros, free_reserve, publish, temporary_path};
+use crate::format::{self, LogPos, SEGMENT_HEADER_BYTES};
+use crate::lost_end::CleanEnd;
+use crate::segment_header::SegmentHeader;
 use beachdb_base::limits::LOG_SHORT_SEGMENT_BYTES;
-use beachdb_env::{Disk, File, IoError, IoResult, OpenMode};
+use beachdb_env::{Disk, File, IoError, OpenMode};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// Blocking work that writes a group and syncs it. It starts a new segment if the group does not
 /// fit in the current one.
@@ -53,7 +54,7 @@ pub(super) struct Reserve {
     pub zeros: Range<u64>,
 }
 
-/// A finished [`GroupJob`], for [`Writer::group_done`](super::Writer::group_done).
+/// A finished [`GroupJob`], for [`Writer::group_done`](crate::Writer::group_done).
 #[derive(Debug)]
 pub struct GroupDone {
     pub(super) group: Option<Box<Group>>,
@@ -69,30 +70,6 @@ pub(super) enum Written {
     SyncOnly,
     Appended { to: LogPos, file_bytes: u64 },
     Rotated { file: Arc<dyn File>, path: PathBuf, group_at: LogPos, to: LogPos, file_bytes: u64 },
-}
-
-/// A failed I/O operation.
-#[derive(Debug)]
-pub(super) struct Failure {
-    pub error: IoError,
-    /// Whether the operation may be retried once the disk has space.
-    pub retryable: bool,
-    /// Whether the failed operation was a sync.
-    pub sync: bool,
-}
-
-impl Failure {
-    /// A failed sync. It is never retried: the kernel may have discarded the writes, and a second
-    /// sync could report success without them.
-    pub fn of_sync(error: IoError) -> Self {
-        Self { error, retryable: false, sync: true }
-    }
-
-    /// Any other failed operation. It can be retried only if the disk was full.
-    pub fn of_write(error: IoError) -> Self {
-        let retryable = error.is_disk_full();
-        Self { error, retryable, sync: false }
-    }
 }
 
 impl GroupJob {
@@ -302,11 +279,6 @@ impl Rotation {
     }
 }
 
-/// The path of segment `id` while it is being created.
-pub(super) fn temporary_path(options: &Options, id: u64) -> PathBuf {
-    options.dir.join(format!("{}.tmp", options.kind.file_name(id)))
-}
-
 /// Writes `header` and `content` to the spare `path`, or to a new file which is then zero-filled to
 /// a short segment's length, and syncs it. Returns the file and its length.
 fn new_segment_file(
@@ -342,80 +314,24 @@ fn new_segment_file(
     Ok((file, file_bytes))
 }
 
-/// Writes zeros over `from..to` of `file`.
-///
-/// Each write has one page, because a page cache folio is as large as the write that created it.
-/// Each later write into a folio walks all of its blocks, and counts the whole folio as dirty.
-pub(super) fn fill_with_zeros(file: &dyn File, from: u64, to: u64) -> IoResult<()> {
-    static ZEROS: [u8; 4 << 10] = [0; _];
-    let mut at = from;
-    while at < to {
-        let n = (to - at).min(ZEROS.len() as u64);
-        file.write_at(at, &ZEROS[..n as usize])?;
-        at += n;
-    }
-    Ok(())
+/// Serializes the background sync of a segment with the log's own syncs. After a failure every
+/// later sync fails, because the system may report the failure only once.
+#[derive(Debug, Default)]
+pub(super) struct SyncAhead {
+    failure: Mutex<Option<String>>,
 }
 
-/// Renames a synced file to segment `id`, which makes it part of the log.
-pub(super) fn publish(
-    disk: &dyn Disk,
-    options: &Options,
-    from: &Path,
-    id: u64,
-) -> Result<PathBuf, Failure> {
-    let path = options.dir.join(options.kind.file_name(id));
-    disk.rename(from, &path).map_err(Failure::of_write)?;
-
-    // The name is stored in the directory. Without this sync, a power loss could undo the rename.
-    if !beachdb_base::planted!(SegmentDirNotSynced) {
-        disk.sync_dir(&options.dir).map_err(Failure::of_sync)?;
-    }
-    Ok(path)
-}
-
-/// Removes an obsolete file to free its space. If that fails, the next open removes it.
-pub(super) fn discard(disk: &dyn Disk, path: &Path) {
-    match disk.remove(path) {
-        Ok(()) => {}
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => {
-            log::warn!(
-                "log: cannot remove a file, the next start removes it error={:?}",
-                error.to_string()
-            );
+impl SyncAhead {
+    pub fn sync(&self, file: &dyn File) -> Result<(), Failure> {
+        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(failure) = &*failure {
+            let path = file.path().to_path_buf();
+            let source = std::io::Error::other(failure.clone());
+            return Err(Failure::of_sync(IoError { op: "fdatasync", path, offset: None, source }));
         }
-    }
-}
-
-/// The name of the file that sets space aside for a full disk.
-pub(super) const RESERVE_NAME: &str = "reserve";
-
-/// Frees the space of the reserve.
-pub(super) fn free_reserve(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
-    match disk.remove(&dir.join(RESERVE_NAME)) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Failure::of_write(error)),
-        _ => disk.sync_dir(dir).map_err(Failure::of_sync),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use beachdb_env::sim::SimDisk;
-
-    #[test]
-    fn zeros_end_where_they_are_to_end() {
-        let disk = SimDisk::new(1);
-        let path = Path::new("/a");
-        disk.write_file(path, &[1; 50_000]);
-        let file = disk.open(path, OpenMode::ReadWrite).unwrap();
-        fill_with_zeros(&*file, 100, 40_000).unwrap();
-        let zeros: Vec<usize> = (0..50_000)
-            .zip(disk.read_file(path).unwrap())
-            .filter(|(_, b)| *b == 0)
-            .map(|(at, _)| at)
-            .collect();
-        assert_eq!(zeros, (100..40_000).collect::<Vec<_>>());
+        file.sync_data().map_err(|error| {
+            *failure = Some(error.to_string());
+            Failure::of_sync(error)
+        })
     }
 }

@@ -32,18 +32,19 @@
 //! - Spares of an earlier process are removed at open, never used. An interrupted rotation may have
 //!   left records in one, under the segment id that the next rotation uses again.
 
-use super::error::WalError;
-use super::format::LogPos;
-use super::job::{Failure, RESERVE_NAME, discard, fill_with_zeros};
-use super::writer::{Segment, Writer};
+use super::job::SyncAhead;
+use super::{Segment, Writer};
+use crate::error::WalError;
+use crate::files::{Failure, RESERVE_NAME, discard, fill_with_zeros};
+use crate::format::LogPos;
 use beachdb_base::limits::{LOG_RESERVE_BYTES, LOG_SHORT_SEGMENT_BYTES};
 use beachdb_env::{Disk, File, IoError, OpenMode};
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The extension of spares.
-pub(super) const SPARE_EXTENSION: &str = "spare";
+pub(crate) const SPARE_EXTENSION: &str = "spare";
 
 /// The factor between the sizes of two new spares.
 const SPARE_GROWTH: u64 = 4;
@@ -140,28 +141,6 @@ pub(super) struct WriteBack {
     synced_ahead: u64,
     /// The background sync, from its start until the writer takes its outcome.
     pub sync: Option<Arc<SyncAhead>>,
-}
-
-/// Serializes the background sync of a segment with the log's own syncs. After a failure every
-/// later sync fails, because the system may report the failure only once.
-#[derive(Debug, Default)]
-pub(super) struct SyncAhead {
-    failure: Mutex<Option<String>>,
-}
-
-impl SyncAhead {
-    pub fn sync(&self, file: &dyn File) -> Result<(), Failure> {
-        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(failure) = &*failure {
-            let path = file.path().to_path_buf();
-            let source = std::io::Error::other(failure.clone());
-            return Err(Failure::of_sync(IoError { op: "fdatasync", path, offset: None, source }));
-        }
-        file.sync_data().map_err(|error| {
-            *failure = Some(error.to_string());
-            Failure::of_sync(error)
-        })
-    }
 }
 
 impl WriteBack {
