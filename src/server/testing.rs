@@ -1,6 +1,6 @@
 //! [`FakeHost`]: the server behind one connection, for unit tests and fuzzers.
 
-use crate::clients::connection::LoginStep;
+use crate::clients::host::LoginStep;
 use crate::clients::host::{Host, HostNames, Intake, Policy, Receipt};
 use crate::clients::rules::ClientRules;
 use beachdb_base::Nanos;

@@ -24,16 +24,13 @@
 //!
 //! The node admits the requests, and the event loop supplies the time.
 
-mod binary;
 mod input;
 mod text;
 
 use crate::clients::etcd::EtcdPort;
-use crate::clients::host::Host;
+use crate::clients::host::{Host, LoginStep, Receipt};
+use crate::clients::in_flight::{InFlight, Unanswered};
 use crate::clients::output::Output;
-use crate::nanos;
-use crate::settings::config::Config;
-use crate::settings::config::settings::{FRAME_TIMEOUT, IDLE_TIMEOUT};
 use beachdb_base::Nanos;
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
@@ -41,13 +38,15 @@ use beachdb_base::limits::{
 };
 use beachdb_etcd::Availability;
 use beachdb_etcd::CallId;
-use beachdb_proto::Reply;
-use beachdb_proto::frame::{self, CrcPolicy};
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response, Wire, classify};
-use binary::{Binary, PartialFrame};
+use beachdb_proto::frame::{self, CrcPolicy, Decoded, FLAG_EXPLAIN, FrameHeader, HEADER_BYTES};
+use beachdb_proto::response::encode_connection_error;
+use beachdb_proto::{
+    Effect, ErrorCode, ErrorReply, Opcode, Reply, Request, RequestError, Response,
+};
+use beachdb_proto::{ScanHint, Wire, classify};
 use input::Input;
+use std::fmt;
 use std::ops::Range;
-use text::Text;
 
 /// The longest frame that is buffered for a client that must still log in; HELLO and AUTH fit. A
 /// longer one that does not arrive at once is skipped and answered with `UNAUTHENTICATED`.
@@ -58,17 +57,6 @@ const SKIP_FROM_BYTES: usize = 64 << 10;
 /// The entries in the result of a transaction with changes may have this many bytes even if the
 /// output has no room for them.
 const LARGE_RESULT_BYTES: usize = 4 << 10;
-
-/// What the server does with an AUTH that arrives.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LoginStep {
-    /// The node checks it now.
-    Check,
-    /// The node checks it later, and the next requests of the connection wait for the reply.
-    Delay,
-    /// Too many logins wait. It gets `BUSY`, and the node does not see it.
-    Refuse,
-}
 
 /// The timeouts of a connection, in nanoseconds.
 #[derive(Clone, Copy, Debug)]
@@ -81,73 +69,30 @@ pub struct Timeouts {
     pub frame: u64,
 }
 
-impl Timeouts {
-    /// The timeouts from the settings.
-    pub fn of(config: &Config) -> Self {
-        Self { idle: nanos(config.get(&IDLE_TIMEOUT)), frame: nanos(config.get(&FRAME_TIMEOUT)) }
-    }
-}
-
 /// What [`Connection::check_time`] found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Patience {
-    /// All is well.
-    Fine,
+pub enum TimeCheck {
+    /// No timeout has passed.
+    InTime,
     /// The error has been queued for the client: send it and close.
-    Told,
+    TimedOut,
     /// The client does not read, so an error would not reach it: close.
-    Deaf,
+    NotReading,
 }
 
-/// The protocol of a connection, with the state that only this protocol has.
+/// The protocol of a connection.
 #[derive(Debug)]
 enum Protocol {
     /// No byte has been parsed, or the first line is incomplete and may still turn out to be HTTP.
     Undecided,
-    Binary(Binary),
-    Text(Text),
+    /// Requests are pipelined, and replies carry their request's id.
+    Binary,
+    /// One command is in flight at a time, even if it is a watch.
+    Text,
     Etcd(Box<EtcdPort>),
     /// The connection is closing, and only sends the rest of its output. The client used a protocol
     /// that this port refuses, or its calls of etcd's API have ended.
     Ended(Wire),
-}
-
-/// The state of a connection that every protocol uses.
-#[derive(Debug)]
-struct Common {
-    output: Output,
-    /// When the client last took reply bytes, or when the oldest unsent bytes were written.
-    taken_at: Nanos,
-    /// When bytes last arrived. The deadline of a request runs from this time, even during a pause.
-    received_at: Nanos,
-    /// An AUTH waits for its check.
-    awaits_login: bool,
-    input_ended: bool,
-    /// The connection takes no further input. It never becomes false again.
-    closing: bool,
-}
-
-impl Common {
-    /// Returns the output for new bytes. If it is empty, the client's time to read them starts now.
-    fn output_at(&mut self, now: Nanos) -> &mut Output {
-        if self.output.is_empty() {
-            self.taken_at = now;
-        }
-        &mut self.output
-    }
-
-    fn write(&mut self, now: Nanos, encode: impl FnOnce(&mut Vec<u8>)) {
-        self.output_at(now).append(encode);
-    }
-
-    /// The time from a request's arrival to its deadline. A `deadline_ms` of 0 selects the default.
-    fn lifetime(&self, deadline_ms: u32) -> Range<Nanos> {
-        let ms = match u64::from(deadline_ms) {
-            0 => DEFAULT_DEADLINE_MS,
-            ms => ms.min(MAX_DEADLINE_MS),
-        };
-        self.received_at..self.received_at.plus(ms * 1_000_000)
-    }
 }
 
 /// The result of one attempt to take a request from the input.
@@ -166,43 +111,64 @@ enum Step {
 #[derive(Debug)]
 pub struct Connection {
     protocol: Protocol,
-    common: Common,
     input: Input,
+    /// It stays empty for etcd's API, whose calls track their own requests.
+    in_flight: InFlight,
+    output: Output,
     crc: CrcPolicy,
+    /// The last HELLO was refused. Writes are refused until a HELLO succeeds.
+    has_failed_hello: bool,
+    /// The last AUTH has not reached the node. Writes are refused until an AUTH does.
+    has_invalid_auth: bool,
+    /// An AUTH waits for its check.
+    awaits_login: bool,
+    /// HEX is on: a text client sees the frames that a binary client would exchange.
+    shows_frames: bool,
+    /// Advice that may follow the reply to the text command in flight.
+    scan_hint: Option<ScanHint>,
     /// The connection pauses while its requests in flight have this many bytes.
     most_in_flight_bytes: usize,
     /// Reads get `BUSY` while more bytes than this are unsent.
     most_output_bytes: usize,
+    input_ended: bool,
+    /// The connection takes no further input. It never becomes false again.
+    closing: bool,
     /// The server stops, and the goodbye is due after the last reply.
     leaving: bool,
     /// The server is about to stop.
     is_winding_down: bool,
     /// When the last byte arrived or was sent, or when the last request was answered.
     active_at: Nanos,
+    /// When the client last took reply bytes, or when the oldest unsent bytes were written.
+    taken_at: Nanos,
+    /// When bytes last arrived. The deadline of a request runs from this time, even during a pause.
+    received_at: Nanos,
 }
 
 impl Connection {
     /// A new connection. With `loopback`, the client is on this machine and may omit checksums.
     pub fn new(now: Nanos, loopback: bool) -> Self {
-        let common = Common {
-            output: Output::default(),
-            taken_at: now,
-            received_at: now,
-            awaits_login: false,
-            input_ended: false,
-            closing: false,
-        };
         let memory = RequestMemory::default();
         Self {
             protocol: Protocol::Undecided,
-            common,
             input: Input::new(now),
+            in_flight: InFlight::default(),
+            output: Output::default(),
             crc: if loopback { CrcPolicy::OptionalOnLoopback } else { CrcPolicy::Required },
+            has_failed_hello: false,
+            has_invalid_auth: false,
+            awaits_login: false,
+            shows_frames: false,
+            scan_hint: None,
             most_in_flight_bytes: memory.connection_queued_bytes,
             most_output_bytes: memory.connection_output_bytes,
+            input_ended: false,
+            closing: false,
             leaving: false,
             is_winding_down: false,
             active_at: now,
+            taken_at: now,
+            received_at: now,
         }
     }
 
@@ -219,7 +185,7 @@ impl Connection {
     /// run while they wait for their turn.
     pub fn feed(&mut self, now: Nanos, fresh: &[u8], host: &mut impl Host) {
         self.active_at = now;
-        self.common.received_at = now;
+        self.received_at = now;
         if self.etcd().is_some() {
             return self.drive_etcd(now, fresh, host);
         }
@@ -231,7 +197,7 @@ impl Connection {
                 self.input.keep(&fresh[used..]);
             }
         } else {
-            debug_assert!(!self.common.closing, "a closing connection holds no input");
+            debug_assert!(!self.closing, "a closing connection holds no input");
             self.input.keep(fresh);
             if !self.is_line_open(fresh, host) {
                 self.advance(now, host);
@@ -243,12 +209,12 @@ impl Connection {
     /// Refuses a client that does not use TLS on a port that requires it. The error is in the
     /// client's protocol, which is recognized from `fresh`.
     pub(crate) fn ask_for_tls(&mut self, now: Nanos, fresh: &[u8]) {
-        if self.common.closing {
+        if self.closing {
             return;
         }
         match classify(fresh) {
-            Wire::Empty | Wire::Binary => self.protocol = Protocol::Binary(Binary::new(self.crc)),
-            Wire::Inline => self.protocol = Protocol::Text(Text::default()),
+            Wire::Empty | Wire::Binary => self.protocol = Protocol::Binary,
+            Wire::Inline => self.protocol = Protocol::Text,
             wire => return self.refuse_protocol(now, wire),
         }
         let message = "this port requires TLS: use --tls-ca FILE with beachctl, or connect with openssl s_client";
@@ -261,7 +227,7 @@ impl Connection {
         if self.etcd().is_some() {
             return self.drive_etcd(now, &[], host);
         }
-        if self.input.pending().len() < self.input.need() && !self.common.input_ended {
+        if self.input.pending().len() < self.input.need() && !self.input_ended {
             return self.input.starve(self.input.need());
         }
         let pending = self.input.take();
@@ -273,7 +239,7 @@ impl Connection {
 
     /// The client has closed its sending side. Its requests are still answered.
     pub fn feed_end(&mut self, now: Nanos, host: &mut impl Host) {
-        self.common.input_ended = true;
+        self.input_ended = true;
         self.advance(now, host);
     }
 
@@ -285,7 +251,7 @@ impl Connection {
     /// with changes keeps a small result. A large result becomes an error with the effect
     /// *applied*.
     pub fn refusal(&self, response: &Response, has_room: bool) -> Option<Response> {
-        if has_room && self.common.output.len() <= self.most_output_bytes {
+        if has_room && self.output.len() <= self.most_output_bytes {
             return None;
         }
         let is_read = match response {
@@ -335,21 +301,25 @@ impl Connection {
         request_id: u64,
         response: &Response,
     ) -> bool {
-        let common = &mut self.common;
-        common.awaits_login &= opcode != Opcode::Auth;
-        let explain = match &mut self.protocol {
-            Protocol::Binary(binary) => binary.reply(now, opcode, request_id, response, common),
-            Protocol::Text(text) => {
-                text.reply(now, opcode, request_id, response, common).map(|()| false)
-            }
-            Protocol::Etcd(_) | Protocol::Ended(_) | Protocol::Undecided => None,
-        };
-        let Some(explain) = explain else {
+        self.awaits_login &= opcode != Opcode::Auth;
+        let Some(Unanswered { explain, .. }) = self.in_flight.remove(request_id) else {
             log::error!("clients: dropped a second reply to a request request={request_id}");
             return false;
         };
+
+        if matches!(self.protocol, Protocol::Text) {
+            self.write_text_reply(now, opcode, response);
+        } else {
+            let before = self.output.len();
+            self.write(now, |out| response.encode(out, opcode.byte(), request_id));
+            self.in_flight.adjust_window(response, self.output.len() - before);
+        }
         self.active_at = now;
+
         if let Response::Error(error) = response {
+            // An AUTH that expires before its hash has not reached the node.
+            self.has_invalid_auth |=
+                opcode == Opcode::Auth && error.code == ErrorCode::DeadlineExceeded;
             if error.code.closes_connection() {
                 self.close_gently();
             }
@@ -364,20 +334,20 @@ impl Connection {
     /// all replies, because a client stops reading at an error about the connection.
     #[inline]
     fn refuse_cut_frame(&mut self, now: Nanos) {
-        if !self.common.input_ended || self.owes_replies() {
+        if !self.input_ended || self.owes_replies() {
             return;
         }
         let Some(frame) = self.partial_frame() else { return };
 
         let message = format!("the input ended inside a frame: {frame}; check the length field");
         let error = ErrorReply::new(ErrorCode::BadFrame, Effect::NotApplied, message);
-        binary::refuse(now, frame.request_id(), &error, &mut self.common);
+        self.refuse_frame(now, frame.request_id(), &error);
         self.close_gently();
     }
 
     /// The frame whose remaining bytes the connection waits for.
     fn partial_frame(&self) -> Option<PartialFrame<'_>> {
-        let is_waiting = matches!(self.protocol, Protocol::Binary(_)) && self.input.is_starved();
+        let is_waiting = matches!(self.protocol, Protocol::Binary) && self.input.is_starved();
         if !is_waiting || self.input.pending().is_empty() {
             return None;
         }
@@ -388,10 +358,10 @@ impl Connection {
     pub fn refuse(&mut self, now: Nanos, error: &ErrorReply) {
         let speaks_text = self.speaks_text();
         match &mut self.protocol {
-            Protocol::Etcd(etcd) => etcd.stop(&mut self.common.output),
+            Protocol::Etcd(etcd) => etcd.stop(&mut self.output),
             Protocol::Ended(_) => {}
-            _ if speaks_text => text::write_error(now, error.clone(), &mut self.common),
-            _ => binary::refuse(now, 0, error, &mut self.common),
+            _ if speaks_text => self.write_text_error(now, error.clone()),
+            _ => self.refuse_frame(now, 0, error),
         }
         self.close_gently();
     }
@@ -407,43 +377,15 @@ impl Connection {
         }
     }
 
-    /// The node serves again, so a connection that was held gets its first frame.
-    pub(crate) fn release(&mut self) {
-        if let Protocol::Etcd(etcd) = &mut self.protocol {
-            etcd.release();
-        }
-    }
-
-    /// The node is cut off; see [`EtcdPort::move_streams`].
-    pub(crate) fn move_streams(&mut self) {
-        if let Protocol::Etcd(etcd) = &mut self.protocol {
-            etcd.move_streams();
-        }
-    }
-
-    /// The time by which a call of etcd's API needs [`Connection::check_time`].
-    pub(crate) fn tick_by(&self) -> Option<Nanos> {
-        self.etcd()?.tick_by()
-    }
-
-    /// Whether such a client still has calls; `None` after it has left, and for other clients.
-    pub(crate) fn has_last_calls(&self) -> Option<bool> {
-        self.etcd()?.has_last_calls()
-    }
-
     /// Sends the goodbye after the node's last reply, and takes no further input. The client learns
     /// that its unanswered requests were not processed. They may be buffered here or still on the
     /// network, or they may have reached the node after it was drained.
     pub fn say_goodbye(&mut self, now: Nanos) {
-        if self.common.closing && !self.leaving {
+        if self.closing && !self.leaving {
             // The client has already received the reason why the connection ends.
             return self.close_gently();
         }
-        match &mut self.protocol {
-            Protocol::Binary(binary) => binary.abandon(),
-            Protocol::Text(text) => text.abandon(),
-            Protocol::Undecided | Protocol::Etcd(_) | Protocol::Ended(_) => {}
-        }
+        self.in_flight = InFlight::default();
         self.leaving = true;
         self.send_due_goodbye(now);
         self.close_gently();
@@ -455,7 +397,7 @@ impl Connection {
             return;
         }
         self.leaving = false;
-        if self.speaks_text() && self.common.closing {
+        if self.speaks_text() && self.closing {
             // The reply to the client's only command was `SHUTTING_DOWN` already.
             return;
         }
@@ -466,7 +408,7 @@ impl Connection {
 
     /// Takes no further input. The connection is finished after its last reply is sent.
     pub(crate) fn close_gently(&mut self) {
-        self.common.closing = true;
+        self.closing = true;
         self.input.clear();
         if self.etcd().is_some() {
             self.protocol = Protocol::Ended(Wire::Http);
@@ -488,23 +430,18 @@ impl Connection {
     /// All memory that the client makes the node hold: its input, its unanswered requests, and its
     /// replies.
     pub fn memory_bytes(&self) -> usize {
-        let in_flight = match &self.protocol {
-            Protocol::Binary(binary) => binary.in_flight().bytes(),
-            Protocol::Text(text) => text.in_flight_bytes().unwrap_or(0),
-            Protocol::Undecided | Protocol::Etcd(_) | Protocol::Ended(_) => 0,
-        };
-        self.held_bytes() + in_flight + self.unsent_bytes()
+        self.held_bytes() + self.in_flight.bytes() + self.unsent_bytes()
     }
 
     /// The memory of the replies that the client has not received yet.
     pub(crate) fn unsent_bytes(&self) -> usize {
-        self.common.output.held_bytes() + self.etcd().map_or(0, EtcdPort::unsent_bytes)
+        self.output.held_bytes() + self.etcd().map_or(0, EtcdPort::unsent_bytes)
     }
 
     /// Since when the client has taken none of these replies, although it could have.
     pub(crate) fn unread_since(&self) -> Option<Nanos> {
-        if !self.common.output.is_empty() {
-            return Some(self.common.taken_at);
+        if !self.output.is_empty() {
+            return Some(self.taken_at);
         }
         self.etcd()?.blocked_since().filter(|_| !self.can_resume())
     }
@@ -513,9 +450,7 @@ impl Connection {
     /// even read its socket.
     pub(crate) fn reset_unread_calls(&mut self) -> bool {
         match &mut self.protocol {
-            Protocol::Etcd(etcd)
-                if self.common.output.is_empty() && etcd.blocked_since().is_some() =>
-            {
+            Protocol::Etcd(etcd) if self.output.is_empty() && etcd.blocked_since().is_some() => {
                 etcd.reset_blocked();
                 true
             }
@@ -527,7 +462,7 @@ impl Connection {
     /// the default deadline.
     pub(crate) fn has_stalled_input(&self, now: Nanos, silence_ns: u64) -> bool {
         let age_ms = now.since(self.input.partial_since().unwrap_or(now)) / 1_000_000;
-        now.since(self.common.received_at) >= silence_ns || age_ms > DEFAULT_DEADLINE_MS
+        now.since(self.received_at) >= silence_ns || age_ms > DEFAULT_DEADLINE_MS
     }
 
     /// Its incomplete requests, each with its bytes. Only etcd's API has calls.
@@ -539,21 +474,9 @@ impl Connection {
         }
     }
 
-    /// Refuses one of these calls.
-    pub(crate) fn refuse_call(&mut self, call: CallId) {
-        if let Protocol::Etcd(etcd) = &mut self.protocol {
-            etcd.refuse_incomplete(call);
-        }
-    }
-
     /// The number of its requests that the node has not answered.
     pub fn requests_in_flight(&self) -> usize {
-        match &self.protocol {
-            Protocol::Binary(binary) => binary.in_flight().len(),
-            Protocol::Text(text) => text.in_flight_bytes().is_some().into(),
-            Protocol::Etcd(etcd) => etcd.requests_in_flight(),
-            Protocol::Undecided | Protocol::Ended(_) => 0,
-        }
+        self.etcd().map_or(self.in_flight.len(), EtcdPort::requests_in_flight)
     }
 
     /// Whether the client uses etcd's API.
@@ -573,56 +496,56 @@ impl Connection {
 
     /// Unsent replies.
     pub fn output(&self) -> &Output {
-        &self.common.output
+        &self.output
     }
 
     /// Unsent replies, for sending. After it has sent some, the caller calls [`Connection::taken`].
     pub fn output_mut(&mut self) -> &mut Output {
-        &mut self.common.output
+        &mut self.output
     }
 
     /// The client took reply bytes.
     pub fn taken(&mut self, now: Nanos) {
-        self.common.taken_at = now;
+        self.taken_at = now;
         self.active_at = now;
     }
 
     /// Whether the loop should read more bytes from the socket.
     pub fn wants_bytes(&self) -> bool {
         let is_starved = self.etcd().map_or(self.input.is_starved(), EtcdPort::wants_bytes);
-        is_starved && !self.common.closing && !self.common.input_ended && !self.paused()
+        is_starved && !self.closing && !self.input_ended && !self.paused()
     }
 
     /// Whether another round may find a request, and is allowed to take it.
     pub fn can_resume(&self) -> bool {
         let has_work = match self.etcd() {
-            Some(etcd) => etcd.is_runnable() && !etcd.waits_for_socket(&self.common.output),
+            Some(etcd) => etcd.is_runnable() && !etcd.waits_for_socket(&self.output),
             None => !self.input.is_starved(),
         };
-        has_work && !self.common.closing && !self.paused()
+        has_work && !self.closing && !self.paused()
     }
 
     /// Whether the connection will produce no more requests and no more output.
     pub fn finished(&self) -> bool {
-        let is_parsed = self.common.input_ended && self.input.is_starved() && self.etcd().is_none();
-        (self.common.closing || is_parsed) && !self.owes_replies() && self.common.output.is_empty()
+        let is_parsed = self.input_ended && self.input.is_starved() && self.etcd().is_none();
+        (self.closing || is_parsed) && !self.owes_replies() && self.output.is_empty()
     }
 
     /// When the connection was last active, if no request is in flight and the client has taken all
     /// replies.
     pub(crate) fn idle_since(&self) -> Option<Nanos> {
-        (!self.is_busy() && self.common.output.is_empty()).then_some(self.active_at)
+        (!self.is_busy() && self.output.is_empty()).then_some(self.active_at)
     }
 
     /// Whether the client has closed its sending side.
     pub(crate) fn input_ended(&self) -> bool {
-        self.common.input_ended
+        self.input_ended
     }
 
     /// Whether the client has taken no bytes for too long. It is meaningful only while some are
     /// unsent.
-    pub(crate) fn is_deaf(&self, now: Nanos, timeouts: Timeouts) -> bool {
-        now.since(self.common.taken_at) > timeouts.frame
+    pub(crate) fn has_stopped_reading(&self, now: Nanos, timeouts: Timeouts) -> bool {
+        now.since(self.taken_at) > timeouts.frame
     }
 
     /// Bytes of the client wait in its socket for their turn. This delay does not count against the
@@ -638,38 +561,42 @@ impl Connection {
 
     /// Ends the connection if the client has not sent or read for too long. Frees the spare memory
     /// of an idle connection.
-    pub fn check_time(&mut self, now: Nanos, timeouts: Timeouts) -> Patience {
+    pub fn check_time(&mut self, now: Nanos, timeouts: Timeouts) -> TimeCheck {
         let is_unread = self.unread_since().is_some_and(|since| now.since(since) > timeouts.frame);
         if let Protocol::Etcd(etcd) = &mut self.protocol {
             if is_unread && etcd.blocks_much() {
-                return Patience::Deaf;
+                return TimeCheck::NotReading;
             }
             etcd.tick(now);
         }
         if self.paused() {
             self.input.note_pause(now);
         }
-        if !self.common.output.is_empty() {
-            return if self.is_deaf(now, timeouts) { Patience::Deaf } else { Patience::Fine };
+        if !self.output.is_empty() {
+            return if self.has_stopped_reading(now, timeouts) {
+                TimeCheck::NotReading
+            } else {
+                TimeCheck::InTime
+            };
         }
         let is_idle = self.input.partial_since().is_none() && !self.is_busy();
-        let (code, message) = if self.input.is_slow(now, self.common.received_at, timeouts) {
+        let (code, message) = if self.input.is_slow(now, self.received_at, timeouts) {
             (ErrorCode::SlowFrame, "the request was not completed in time")
         } else if is_idle && now.since(self.active_at) > timeouts.idle {
             (ErrorCode::IdleTimeout, "the connection was idle for too long")
         } else {
             self.trim();
-            return Patience::Fine;
+            return TimeCheck::InTime;
         };
-        if self.common.closing {
-            return Patience::Deaf;
+        if self.closing {
+            return TimeCheck::NotReading;
         }
         let message = match self.partial_frame() {
             Some(frame) => format!("{message}: {frame}"),
             None => message.to_owned(),
         };
         self.refuse(now, &ErrorReply::new(code, Effect::NotApplied, message));
-        Patience::Told
+        TimeCheck::TimedOut
     }
 
     /// Whether the connection waits for the rest of a large frame.
@@ -689,9 +616,9 @@ impl Connection {
         let header = frame::parse_header(head);
         self.input.skip_pending_frame();
         let message = "input: the server holds too many incomplete requests";
-        let mut error = ErrorReply::new(ErrorCode::Busy, binary::refused(&header), message);
+        let mut error = ErrorReply::new(ErrorCode::Busy, refused(&header), message);
         error.retry_after_ms = retry_after_ms;
-        binary::answer_frame(now, &header, error, &mut self.common);
+        self.answer_frame(now, &header, error);
         true
     }
 
@@ -699,7 +626,7 @@ impl Connection {
     /// frees input that cannot be skipped, such as a text line.
     pub(crate) fn refuse_partial(&mut self, now: Nanos) -> bool {
         let is_waiting = self.input.is_starved() || self.etcd().is_some();
-        let is_partial = is_waiting && !self.common.closing && self.held_bytes() > 0;
+        let is_partial = is_waiting && !self.closing && self.held_bytes() > 0;
         if is_partial {
             let message = "input: the server holds too many incomplete requests";
             self.refuse(now, &ErrorReply::new(ErrorCode::SlowFrame, Effect::NotApplied, message));
@@ -707,26 +634,31 @@ impl Connection {
         is_partial
     }
 
-    fn etcd(&self) -> Option<&EtcdPort> {
+    /// The transport and the calls, while the client uses etcd's API.
+    pub(crate) fn etcd(&self) -> Option<&EtcdPort> {
         if let Protocol::Etcd(etcd) = &self.protocol { Some(etcd) } else { None }
+    }
+
+    pub(crate) fn etcd_mut(&mut self) -> Option<&mut EtcdPort> {
+        if let Protocol::Etcd(etcd) = &mut self.protocol { Some(etcd) } else { None }
     }
 
     /// Whether the client would read an error as text. The first byte decides this, because a line
     /// that turns out to be HTTP gets its own refusal.
     fn speaks_text(&self) -> bool {
         match self.protocol {
-            Protocol::Text(_) => true,
+            Protocol::Text => true,
             Protocol::Undecided => {
                 classify(self.input.pending().get(..1).unwrap_or_default()) == Wire::Inline
             }
-            Protocol::Binary(_) | Protocol::Etcd(_) | Protocol::Ended(_) => false,
+            Protocol::Binary | Protocol::Etcd(_) | Protocol::Ended(_) => false,
         }
     }
 
     /// Whether replies must be sent before the connection ends. Calls of etcd's API are cancelled
     /// instead.
     fn owes_replies(&self) -> bool {
-        self.etcd().is_none() && self.requests_in_flight() > 0
+        !self.in_flight.is_empty()
     }
 
     /// Whether a request or a call is unanswered.
@@ -735,14 +667,11 @@ impl Connection {
     }
 
     fn paused(&self) -> bool {
-        let is_full = match &self.protocol {
-            Protocol::Binary(binary) => binary.is_full(self.most_in_flight_bytes),
-            Protocol::Text(text) => text.in_flight_bytes().is_some(),
-            Protocol::Undecided | Protocol::Etcd(_) | Protocol::Ended(_) => false,
+        let is_full = match self.protocol {
+            Protocol::Binary => self.in_flight.is_full(self.most_in_flight_bytes),
+            _ => !self.in_flight.is_empty(),
         };
-        is_full
-            || self.common.awaits_login
-            || self.common.output.len() >= CONNECTION_OUTPUT_SOFT_BYTES
+        is_full || self.awaits_login || self.output.len() >= CONNECTION_OUTPUT_SOFT_BYTES
     }
 
     /// Whether the input, which now ends with `fresh`, is still one line without an end. Only
@@ -756,11 +685,9 @@ impl Connection {
     }
 
     fn trim(&mut self) {
-        self.common.output.trim();
+        self.output.trim();
         self.input.trim();
-        if let Protocol::Binary(binary) = &mut self.protocol {
-            binary.trim();
-        }
+        self.in_flight.trim();
     }
 
     /// Takes one round of requests from `bytes`, and returns the number of bytes used. A closing
@@ -769,14 +696,14 @@ impl Connection {
         let mut used = 0;
         let mut round_left = if host.has_time() { REQUESTS_PER_ROUND } else { 0 };
         self.input.begin_parse();
-        while round_left > 0 && !self.common.closing && !self.paused() {
+        while round_left > 0 && !self.closing && !self.paused() {
             round_left -= 1;
             let rest = &bytes[used..];
-            let step = match &mut self.protocol {
+            let step = match self.protocol {
                 _ if rest.is_empty() => Step::Need(0),
                 _ if self.input.is_skipping() => Step::Used(self.input.take_skipped(rest.len())),
-                Protocol::Binary(binary) => binary.take_frame(now, rest, &mut self.common, host),
-                Protocol::Text(text) => text.take_line(now, rest, &mut self.common, host),
+                Protocol::Binary => self.take_frame(now, rest, host),
+                Protocol::Text => self.take_line(now, rest, host),
                 Protocol::Undecided => self.decide_protocol(now, rest, host),
                 Protocol::Etcd(_) | Protocol::Ended(_) => unreachable!("they use all bytes"),
             };
@@ -793,7 +720,117 @@ impl Connection {
                 }
             }
         }
-        if self.common.closing { bytes.len() } else { used }
+        if self.closing { bytes.len() } else { used }
+    }
+
+    /// Takes the frame that begins `input`.
+    fn take_frame(&mut self, now: Nanos, input: &[u8], host: &mut impl Host) -> Step {
+        match frame::decode(input, self.crc) {
+            Ok(Decoded::Frame { header, body, consumed }) => {
+                match self.take_request(now, &header, body, host) {
+                    Some(opcode) if opcode.is_document() => Step::EndRound(consumed),
+                    _ => Step::Used(consumed),
+                }
+            }
+            Ok(Decoded::Incomplete { need })
+                if need > MAX_LOGIN_FRAME_BYTES && host.needs_login() =>
+            {
+                let Some(head) = input.first_chunk() else { return Step::Need(need) };
+                let header = frame::parse_header(head);
+                let message = "this server requires authentication: log in before you send a request of this size";
+                let error = ErrorReply::new(ErrorCode::Unauthenticated, refused(&header), message);
+                self.answer_frame(now, &header, error);
+                Step::Skip(header.length as usize)
+            }
+            Ok(Decoded::Incomplete { need }) => Step::Need(need),
+            Err(e) => {
+                self.refuse_frame(now, e.request_id(), &e.reply());
+                Step::Used(input.len())
+            }
+        }
+    }
+
+    /// Passes a request to the node and returns its opcode, or replies to it with an error.
+    fn take_request(
+        &mut self,
+        now: Nanos,
+        header: &FrameHeader,
+        body: &[u8],
+        host: &mut impl Host,
+    ) -> Option<Opcode> {
+        let id = header.request_id;
+        let request = match Request::decode_frame(header, body) {
+            Ok(request) => request,
+            // A peer understands a connection error, but not a reply to a request.
+            Err(e @ RequestError::PeerFrame { .. }) => {
+                self.refuse_frame(now, id, &e.reply());
+                return None;
+            }
+            Err(e) => {
+                self.has_failed_hello |= Opcode::from_u8(header.opcode) == Some(Opcode::Hello);
+                self.has_invalid_auth |= Opcode::from_u8(header.opcode) == Some(Opcode::Auth);
+                self.answer_frame(now, header, e.reply());
+                return None;
+            }
+        };
+        let opcode = request.opcode();
+        if (self.has_failed_hello || self.has_invalid_auth) && opcode.is_write() {
+            let first = if self.has_failed_hello { "HELLO" } else { "AUTH" };
+            let message = format!(
+                "the last {first} of this connection was refused; send it again before a write"
+            );
+            let error = ErrorReply::new(ErrorCode::BadRequest, Effect::NotApplied, message);
+            self.answer_frame(now, header, error);
+            return None;
+        }
+        let explain = header.flags & FLAG_EXPLAIN != 0;
+        let is_watch = matches!(request, Request::Watch { .. });
+        if !self.in_flight.insert(Unanswered { id, bytes: header.length, explain, is_watch }) {
+            let message = format!("request id {id} is already in flight on this connection");
+            let error = ErrorReply::new(ErrorCode::DuplicateRequestId, refused(header), message);
+            self.answer_frame(now, header, error);
+            return None;
+        }
+        let time = self.lifetime(header.word);
+        let Receipt { refusal, login } = host.take(id, request, time, header.length as usize);
+        self.in_flight.refused += usize::from(refusal == Some(ErrorCode::Busy));
+        if opcode == Opcode::Hello {
+            self.has_failed_hello = refusal.is_some();
+        }
+        if let Some(step) = login {
+            self.has_invalid_auth = step == LoginStep::Refuse;
+            self.awaits_login = step == LoginStep::Delay;
+        }
+        Some(opcode)
+    }
+
+    /// Replies to a frame that does not reach the node.
+    fn answer_frame(&mut self, now: Nanos, header: &FrameHeader, error: ErrorReply) {
+        self.closing |= error.code.closes_connection();
+        self.write(now, |out| Response::Error(error).encode(out, header.opcode, header.request_id));
+    }
+
+    /// Ends the connection with an error. `request_id` names the frame that caused it, or is 0.
+    fn refuse_frame(&mut self, now: Nanos, request_id: u64, error: &ErrorReply) {
+        self.write(now, |out| encode_connection_error(out, request_id, error));
+        self.closing = true;
+    }
+
+    /// Appends to the output. If that is empty, the client's time to read starts now.
+    fn write(&mut self, now: Nanos, encode: impl FnOnce(&mut Vec<u8>)) {
+        if self.output.is_empty() {
+            self.taken_at = now;
+        }
+        self.output.append(encode);
+    }
+
+    /// The time from a request's arrival to its deadline. A `deadline_ms` of 0 selects the default.
+    fn lifetime(&self, deadline_ms: u32) -> Range<Nanos> {
+        let ms = match u64::from(deadline_ms) {
+            0 => DEFAULT_DEADLINE_MS,
+            ms => ms.min(MAX_DEADLINE_MS),
+        };
+        self.received_at..self.received_at.plus(ms * 1_000_000)
     }
 
     /// Chooses the protocol from the first bytes of the connection.
@@ -802,15 +839,14 @@ impl Connection {
         match classify(bytes) {
             Wire::Empty => Step::Need(0),
             Wire::Binary => {
-                self.protocol = Protocol::Binary(Binary::new(self.crc));
+                self.protocol = Protocol::Binary;
                 Step::Used(0)
             }
             Wire::Inline => {
-                let mut text = Text::default();
-                let step = text.take_line(now, bytes, &mut self.common, host);
+                let step = self.take_line(now, bytes, host);
                 // An incomplete line may still turn out to be HTTP.
                 if !matches!(step, Step::Need(_)) {
-                    self.protocol = Protocol::Text(text);
+                    self.protocol = Protocol::Text;
                 }
                 step
             }
@@ -843,18 +879,46 @@ impl Connection {
     /// Ends a connection whose protocol this port does not serve, with an error in that protocol.
     fn refuse_protocol(&mut self, now: Nanos, wire: Wire) {
         self.protocol = Protocol::Ended(wire);
-        self.common.write(now, |out| out.extend(wire.refusal().unwrap_or_default()));
+        self.write(now, |out| out.extend(wire.refusal().unwrap_or_default()));
         self.close_gently();
     }
 
     fn drive_etcd(&mut self, now: Nanos, fresh: &[u8], host: &mut impl Host) {
         let Protocol::Etcd(etcd) = &mut self.protocol else { return };
-        etcd.drive(now, fresh, host, self.common.output_at(now));
-        if etcd.is_finished() || self.common.input_ended && !etcd.has_work() {
+        if self.output.is_empty() {
+            self.taken_at = now;
+        }
+        etcd.drive(now, fresh, host, &mut self.output);
+        if etcd.is_finished() || self.input_ended && !etcd.has_work() {
             etcd.abandon(now, host);
             self.close_gently();
         }
     }
+}
+
+/// The received bytes of an incomplete frame. Its text names the expected and the actual length.
+struct PartialFrame<'a>(&'a [u8]);
+
+impl PartialFrame<'_> {
+    /// The id in the header, or 0 if the header is incomplete.
+    fn request_id(&self) -> u64 {
+        self.0.first_chunk().map_or(0, |head| frame::parse_header(head).request_id)
+    }
+}
+
+impl fmt::Display for PartialFrame<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.first_chunk() {
+            Some(length) => write!(f, "its length is {} bytes", u32::from_be_bytes(*length))?,
+            None => write!(f, "its header needs {HEADER_BYTES} bytes")?,
+        }
+        write!(f, ", but only {} arrived", self.0.len())
+    }
+}
+
+/// The effect that the refusal of this frame reports.
+fn refused(header: &FrameHeader) -> Effect {
+    Opcode::from_u8(header.opcode).map_or(Effect::NotApplied, Effect::refused)
 }
 
 #[cfg(test)]

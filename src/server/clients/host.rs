@@ -3,7 +3,6 @@
 //! BeachDB's own protocols use only [`Intake`]. The HTTP transports use only [`Policy`], and the
 //! calls of etcd's API use only [`NodePort`].
 
-use super::connection::LoginStep;
 use super::etcd::{SharedDeflections, SharedValues};
 use super::rules::ClientRules;
 use beachdb_base::Nanos;
@@ -21,6 +20,17 @@ pub trait Intake {
     fn needs_login(&self) -> bool;
     /// Takes a well-formed request. `time` runs from its arrival to its deadline.
     fn take(&mut self, id: u64, request: Request<'_>, time: Range<Nanos>, bytes: usize) -> Receipt;
+}
+
+/// What the server does with an AUTH that arrives.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LoginStep {
+    /// The node checks it now.
+    Check,
+    /// The node checks it later, and the next requests of the connection wait for the reply.
+    Delay,
+    /// Too many logins wait. It gets `BUSY`, and the node does not see it.
+    Refuse,
 }
 
 /// The immediate outcome of a request. Its reply still arrives at the end of the turn, or later.

@@ -9,7 +9,7 @@
 //! - At most [`MAX_WAITING`] logins from one address wait under the same name. This bounds the
 //!   guesses of a client with many connections or calls.
 
-use crate::clients::connection::LoginStep;
+use crate::clients::host::LoginStep;
 use beachdb_base::Nanos;
 use beachdb_base::access::Secret;
 use beachdb_proto::AuthRequest;

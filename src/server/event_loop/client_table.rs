@@ -249,7 +249,7 @@ impl Clients {
             return;
         }
 
-        if let Some(at) = connection.tick_by() {
+        if let Some(at) = connection.etcd().and_then(|etcd| etcd.tick_by()) {
             cx.sweep_by(at);
         }
         if connection.can_resume() || client.wants_read() {
@@ -323,7 +323,9 @@ impl Clients {
     /// Ends the streams that gRPC clients open again by themselves, perhaps at another node.
     pub fn move_streams(&mut self, cx: &mut Context) {
         for key in self.keys() {
-            self[key].connection.move_streams();
+            if let Some(etcd) = self[key].connection.etcd_mut() {
+                etcd.move_streams();
+            }
             self.requeue(cx, key);
         }
     }

@@ -145,7 +145,8 @@ impl Stopping {
         };
 
         let longest = cx.limits.drain_timeout / 3;
-        let staying = clients.values().filter_map(|client| client.connection.has_last_calls());
+        let staying =
+            clients.values().filter_map(|client| client.connection.etcd()?.has_last_calls());
         let notice = staying.map(|has_calls| if has_calls { longest } else { NOTICE.min(longest) });
         self.notice_until = notice.max().map(|ns| asked.plus(ns)).filter(|at| *at > now);
         if self.notice_until.is_none() {

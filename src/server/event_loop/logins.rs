@@ -6,7 +6,7 @@ use super::context::Context;
 use super::front::Front;
 use super::serving::Input;
 use crate::clients::client::ClientKey;
-use crate::clients::connection::LoginStep;
+use crate::clients::host::LoginStep;
 use crate::clients::login_delays::{DELAY_NS, LoginDelays, WaitingLogin};
 use crate::clients::password_lane::{PasswordLane, Waiter};
 use crate::clients::refused_clients::Cause;

@@ -46,7 +46,10 @@ impl Limits {
             process_bytes,
             connection_bytes: budget.connection_bytes(process_bytes),
             memory: budget.request_memory(),
-            timeouts: Timeouts::of(config),
+            timeouts: Timeouts {
+                idle: nanos(config.get(&settings::IDLE_TIMEOUT)),
+                frame: nanos(config.get(&settings::FRAME_TIMEOUT)),
+            },
             keepalive: Keepalive {
                 interval: config.get(&settings::KEEPALIVE_INTERVAL),
                 timeout: config.get(&settings::KEEPALIVE_TIMEOUT),

@@ -124,8 +124,8 @@ impl RequestLimits {
             }
             let retry_after_ms = self.input_rate.retry_after_ms(0, clients.input_bytes());
             let connection = &mut clients[key].connection;
-            if let Some(call) = call {
-                connection.refuse_call(call);
+            if let Some((call, etcd)) = call.zip(connection.etcd_mut()) {
+                etcd.refuse_incomplete(call);
             } else if !connection.skip_partial_frame(cx.now, retry_after_ms) {
                 continue;
             }

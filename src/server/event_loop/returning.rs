@@ -61,10 +61,10 @@ impl Returning {
 
         for key in std::mem::take(self).held {
             let Some(client) = clients.get_mut(key) else { continue };
-            if serves {
-                client.connection.release();
-            } else {
+            if !serves {
                 client.connection.wind_down();
+            } else if let Some(etcd) = client.connection.etcd_mut() {
+                etcd.release();
             }
             clients.requeue(cx, key);
         }

@@ -3,7 +3,7 @@
 use super::client_table::{Clients, LINGER};
 use super::context::Context;
 use crate::clients::client::ClientKey;
-use crate::clients::connection::Patience;
+use crate::clients::connection::TimeCheck;
 use crate::observation::counters::CloseReason;
 use crate::observation::limit_hits::Limit;
 
@@ -33,7 +33,7 @@ pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: Clien
 
     let timeouts = cx.limits.timeouts;
     // Replies that TLS has taken are not in the connection's output any more.
-    if client.socket.is_unsent() && client.connection.is_deaf(cx.now, timeouts) {
+    if client.socket.is_unsent() && client.connection.has_stopped_reading(cx.now, timeouts) {
         return clients.close_slow_reader(cx, key);
     }
 
@@ -41,13 +41,13 @@ pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: Clien
         client.connection.left_waiting(cx.now);
     }
     match client.connection.check_time(cx.now, timeouts) {
-        Patience::Fine if client.connection.can_resume() => clients.requeue(cx, key),
+        TimeCheck::InTime if client.connection.can_resume() => clients.requeue(cx, key),
         // A socket reports room only after much of its buffer is free. A write shows the progress
         // of a slow reader sooner.
-        Patience::Fine if !client.connection.output().is_empty() => clients.mark_dirty(key),
-        Patience::Fine => {}
-        Patience::Deaf => clients.close_slow_reader(cx, key),
-        Patience::Told => {
+        TimeCheck::InTime if !client.connection.output().is_empty() => clients.mark_dirty(key),
+        TimeCheck::InTime => {}
+        TimeCheck::NotReading => clients.close_slow_reader(cx, key),
+        TimeCheck::TimedOut => {
             cx.counters.timeouts += 1;
             if cx.hit(Limit::Timeout, address) {
                 log::info!("clients: closed an idle or stalled connection client={address}");

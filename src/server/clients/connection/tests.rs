@@ -1,7 +1,7 @@
-use super::binary::FIRST_WINDOW;
 use super::input::SPARE_BYTES;
 use super::text::INLINE_ID;
 use super::*;
+use crate::clients::in_flight::FIRST_WINDOW;
 use crate::testing::{FakeHost, Recorder};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::WriteBatch;
@@ -76,11 +76,6 @@ fn text(connection: &mut Connection) -> String {
     let mut bytes = Vec::new();
     connection.output_mut().write_to(&mut bytes).unwrap();
     String::from_utf8(bytes).unwrap()
-}
-
-fn binary(connection: &Connection) -> &Binary {
-    let Protocol::Binary(binary) = &connection.protocol else { panic!("{connection:?}") };
-    binary
 }
 
 fn pong(connection: &mut Connection, id: u64) {
@@ -218,7 +213,7 @@ fn too_many_in_flight_pauses_and_answers_widen_the_window() {
     }
     assert_eq!((host.asked.len() as u64, c.held_bytes()), (MANY, 0));
     assert_eq!(widest, MAX_CONNECTION_IN_FLIGHT);
-    assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
+    assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame), TIMEOUTS), TimeCheck::InTime);
 }
 
 /// A connection with many waiting watches still serves other requests, and is not idle.
@@ -246,7 +241,7 @@ fn watches_take_no_place_of_other_requests() {
     }
     assert_eq!(host.asked.len(), 110);
     frames(&mut c);
-    assert_eq!(c.check_time(NOW.plus(2 * TIMEOUTS.idle), TIMEOUTS), Patience::Fine);
+    assert_eq!(c.check_time(NOW.plus(2 * TIMEOUTS.idle), TIMEOUTS), TimeCheck::InTime);
     assert_eq!(c.idle_since(), None);
     let endless: Vec<u8> = (200..=5_000).flat_map(watch).collect();
     c.feed(NOW, &endless, &mut host);
@@ -316,13 +311,13 @@ fn a_connection_that_is_refused_is_read_more_slowly_until_it_is_served_again() {
     for id in 1..=2 {
         c.deliver(NOW, Opcode::Get, id, busy.clone().into());
     }
-    assert_eq!(binary(&c).window(), MAX_CONNECTION_IN_FLIGHT / 4);
+    assert_eq!(c.in_flight.window(), MAX_CONNECTION_IN_FLIGHT / 4);
     pong(&mut c, 3);
-    assert_eq!(binary(&c).window(), MAX_CONNECTION_IN_FLIGHT / 4 + 1);
+    assert_eq!(c.in_flight.window(), MAX_CONNECTION_IN_FLIGHT / 4 + 1);
     for id in 4..=9 {
         c.deliver(NOW, Opcode::Get, id, busy.clone().into());
     }
-    assert_eq!(binary(&c).window(), FIRST_WINDOW, "and never stopped");
+    assert_eq!(c.in_flight.window(), FIRST_WINDOW, "and never stopped");
 }
 
 /// A limited number of refused requests occupy no place in the window, so that their replies leave
@@ -353,7 +348,7 @@ fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
         let value = Bytes::from(vec![1; size]);
         c.deliver(NOW, Opcode::Get, id, Response::Value { seq, applied: seq, value }.into());
         c.output_mut().write_to(&mut std::io::sink()).unwrap();
-        binary(c).most_in_flight()
+        c.in_flight.most_in_flight()
     };
     let many: Vec<u8> = (0..500).flat_map(|id| get(id, b"k")).collect();
     c.feed(NOW, &many, &mut host);
@@ -364,7 +359,7 @@ fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
         c.advance(NOW, &mut host);
     }
     assert_eq!(narrowest, 1);
-    assert!(binary(&c).most_in_flight() > 400, "{}", binary(&c).most_in_flight());
+    assert!(c.in_flight.most_in_flight() > 400, "{}", c.in_flight.most_in_flight());
 }
 
 #[test]
@@ -509,26 +504,26 @@ fn a_slow_frame_an_idle_connection_and_a_deaf_one_are_given_up() {
     let mut c = Connection::new(NOW, true);
     c.feed(NOW, &get(1, b"key")[..10], &mut host);
     c.feed(NOW.plus(TIMEOUTS.frame), &get(1, b"key")[10..11], &mut host);
-    assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
-    assert_eq!(c.check_time(frame, TIMEOUTS), Patience::Told);
+    assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame), TIMEOUTS), TimeCheck::InTime);
+    assert_eq!(c.check_time(frame, TIMEOUTS), TimeCheck::TimedOut);
     assert_eq!(frames(&mut c), [(0, ErrorCode::SlowFrame.status())]);
     // Half a line is answered as text.
     let mut c = Connection::new(NOW, true);
     c.feed(NOW, b"GET ", &mut host);
-    assert_eq!(c.check_time(frame, TIMEOUTS), Patience::Told);
+    assert_eq!(c.check_time(frame, TIMEOUTS), TimeCheck::TimedOut);
     assert!(text(&mut c).starts_with("ERR SLOW_FRAME"));
     // Nothing at all.
     let mut c = Connection::new(NOW, true);
-    assert_eq!(c.check_time(frame, TIMEOUTS), Patience::Fine);
-    assert_eq!(c.check_time(idle, TIMEOUTS), Patience::Told);
+    assert_eq!(c.check_time(frame, TIMEOUTS), TimeCheck::InTime);
+    assert_eq!(c.check_time(idle, TIMEOUTS), TimeCheck::TimedOut);
     assert_eq!(frames(&mut c), [(0, ErrorCode::IdleTimeout.status())]);
     // A client that waits for a reply is not idle. A client that does not read the reply is deaf.
     let mut c = Connection::new(NOW, true);
     c.feed(NOW, &get(1, b"key"), &mut host);
-    assert_eq!(c.check_time(idle, TIMEOUTS), Patience::Fine);
+    assert_eq!(c.check_time(idle, TIMEOUTS), TimeCheck::InTime);
     c.deliver(idle, Opcode::Ping, 1, Response::Pong.into());
-    assert_eq!(c.check_time(idle, TIMEOUTS), Patience::Fine);
-    assert_eq!(c.check_time(idle.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Deaf);
+    assert_eq!(c.check_time(idle, TIMEOUTS), TimeCheck::InTime);
+    assert_eq!(c.check_time(idle.plus(TIMEOUTS.frame + 1), TIMEOUTS), TimeCheck::NotReading);
 }
 
 /// Pending requests are answered after a slow frame has been refused.
@@ -537,9 +532,9 @@ fn what_is_in_flight_is_answered_after_a_slow_frame_was_given_up() {
     let (mut c, mut host) = connect(true);
     c.feed(NOW, &[&get(1, b"k")[..], &get(2, b"k")[..30]].concat(), &mut host);
     let late = NOW.plus(TIMEOUTS.frame + 1);
-    assert_eq!(c.check_time(late, TIMEOUTS), Patience::Told);
+    assert_eq!(c.check_time(late, TIMEOUTS), TimeCheck::TimedOut);
     assert_eq!(frames(&mut c), [(0, ErrorCode::SlowFrame.status())]);
-    assert_eq!(c.check_time(late.plus(1), TIMEOUTS), Patience::Fine);
+    assert_eq!(c.check_time(late.plus(1), TIMEOUTS), TimeCheck::InTime);
     pong(&mut c, 1);
     assert_eq!(frames(&mut c), [(1, 0)]);
     assert!(c.finished());
@@ -557,12 +552,12 @@ fn a_frame_is_not_slow_while_the_server_does_not_read_it() {
     assert_eq!(frames(&mut c), [(2, 0)]);
     let late = NOW.plus(2 * TIMEOUTS.frame);
     assert!(!c.wants_bytes());
-    assert_eq!(c.check_time(late, TIMEOUTS), Patience::Fine);
+    assert_eq!(c.check_time(late, TIMEOUTS), TimeCheck::InTime);
     pong(&mut c, 1);
     assert_eq!(frames(&mut c), [(1, 0)]);
     assert!(c.wants_bytes());
-    assert_eq!(c.check_time(late.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
-    assert_eq!(c.check_time(late.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Told);
+    assert_eq!(c.check_time(late.plus(TIMEOUTS.frame), TIMEOUTS), TimeCheck::InTime);
+    assert_eq!(c.check_time(late.plus(TIMEOUTS.frame + 1), TIMEOUTS), TimeCheck::TimedOut);
 }
 
 /// A request gets more time as its bytes arrive, so that a large value can be written over a slow
@@ -575,7 +570,7 @@ fn a_large_request_has_the_time_that_a_slow_network_takes() {
     let large = put(1, &vec![7; 4 << 20]);
     // 1 Mbit a second.
     for piece in large.chunks(125_000) {
-        assert_eq!(c.check_time(now, TIMEOUTS), Patience::Fine);
+        assert_eq!(c.check_time(now, TIMEOUTS), TimeCheck::InTime);
         c.feed(now, piece, &mut host);
         now = now.plus(1_000_000_000);
     }
@@ -587,8 +582,8 @@ fn a_large_request_has_the_time_that_a_slow_network_takes() {
     assert_eq!(frames(&mut c), [(1, ErrorCode::Busy.status())]);
     let last = now.plus(TIMEOUTS.frame);
     c.feed(last, b"more", &mut host);
-    assert_eq!(c.check_time(last.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
-    assert_eq!(c.check_time(last.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Told);
+    assert_eq!(c.check_time(last.plus(TIMEOUTS.frame), TIMEOUTS), TimeCheck::InTime);
+    assert_eq!(c.check_time(last.plus(TIMEOUTS.frame + 1), TIMEOUTS), TimeCheck::TimedOut);
 }
 
 #[test]
@@ -625,8 +620,8 @@ fn a_frame_behind_a_skipped_one_has_its_own_time() {
     assert!(c.skip_partial_frame(NOW, 250));
     assert_eq!(frames(&mut c), [(5, ErrorCode::Busy.status())]);
     c.feed(late, &[&large[100_000..], &get(6, b"k")[..30]].concat(), &mut host);
-    assert_eq!(c.check_time(late.plus(TIMEOUTS.frame), TIMEOUTS), Patience::Fine);
-    assert_eq!(c.check_time(late.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Told);
+    assert_eq!(c.check_time(late.plus(TIMEOUTS.frame), TIMEOUTS), TimeCheck::InTime);
+    assert_eq!(c.check_time(late.plus(TIMEOUTS.frame + 1), TIMEOUTS), TimeCheck::TimedOut);
 }
 
 #[test]
@@ -706,7 +701,7 @@ fn a_refusal_of_a_server_that_stops_is_followed_by_the_goodbye_when_the_others_a
     let status = ErrorCode::ShuttingDown.status();
     assert_eq!(frames(&mut c), [(2, status)]);
     // The partial frame is dropped, so it does not count as slow.
-    assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame + 1), TIMEOUTS), Patience::Fine);
+    assert_eq!(c.check_time(NOW.plus(TIMEOUTS.frame + 1), TIMEOUTS), TimeCheck::InTime);
     c.feed(NOW, &get(4, b"never taken"), &mut host);
     pong(&mut c, 1);
     assert_eq!(frames(&mut c), [(1, 0), (0, status)]);
