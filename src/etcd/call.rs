@@ -5,7 +5,7 @@
 //! A waiting task registers its id for the event, and [`Calls`](crate::Calls) polls the task when
 //! the event occurs. A task may be polled spuriously, so every wait checks its condition.
 
-use crate::ApiSettings;
+use crate::Api;
 use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::deflection::{self, Attempt, Availability, DEFLECTED, Deflections, Departures, Retry};
@@ -171,21 +171,18 @@ pub(crate) struct Shared {
     pub decoded_bytes: usize,
     pub logins: Logins,
     pub counts: CountCache,
-    /// All connections of an event loop share this.
-    pub encoded_events: Option<Rc<crate::EncodedEvents>>,
     /// The node's condition in the first run after the last probe was opened.
     pub condition: Condition,
-    /// See [`Health::barrier`](crate::Health::barrier).
+    /// See [`NodePort::barrier`](crate::NodePort::barrier).
     pub barrier: Option<&'static str>,
     pub availability: Availability,
     /// The connection ends after its open calls.
     pub is_winding_down: bool,
-    pub settings: ApiSettings,
+    pub api: Rc<Api>,
     /// The approximate memory of all tasks.
     pub task_bytes: usize,
     pub deflections: Deflections,
     pub departures: Departures,
-    pub node_deflections: Rc<RefCell<Deflections>>,
     pub has_new_probe: bool,
     pub reports: CallReports,
 }
@@ -528,7 +525,7 @@ impl Call {
         shared.held_bytes -= taken;
         shared.decoded_bytes += taken;
 
-        if let (Some(most), Ok(Some((request, _)))) = (shared.settings.request_bytes, &message)
+        if let (Some(most), Ok(Some((request, _)))) = (shared.api.settings.request_bytes, &message)
             && self.method.has_values()
             && request.encoded_len() as u64 > most
         {

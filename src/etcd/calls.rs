@@ -11,22 +11,21 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent, Work};
-use crate::deflection::{Availability, Deflections, Retry};
+use crate::deflection::{Availability, Retry};
 use crate::login::Logins;
-use crate::memory::{FEW_BYTES, NodeMemory};
+use crate::memory::FEW_BYTES;
 use crate::observer::CallStart;
 use crate::route::Method;
+use crate::{Api, NodePort};
 use crate::{
     Code, Codec, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease, login,
     members, probe, range, roles, snapshot, users, watch,
 };
-use crate::{EncodedEvents, NodePort};
 use beachdb_base::access::SERVER_USER;
 use beachdb_base::checksum;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
-use beachdb_proto::Reply;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
+use beachdb_proto::{Reply, Response};
 use bytes::Bytes;
 use slotmap::Key;
 use std::cell::RefCell;
@@ -114,6 +113,14 @@ impl std::fmt::Debug for Calls {
 }
 
 impl Calls {
+    /// The calls of a new connection.
+    #[must_use]
+    pub fn new(api: &Rc<Api>) -> Self {
+        let mut shared = Shared { api: Rc::clone(api), ..Shared::default() };
+        shared.reports.observer.clone_from(&api.observer);
+        Self { shared: Rc::new(RefCell::new(shared)), working: 0, pages: 0 }
+    }
+
     /// Begins a call.
     pub fn open(&mut self, now: Nanos, mut opening: Opening) -> CallId {
         let shared = &mut *self.shared.borrow_mut();
@@ -204,16 +211,6 @@ impl Calls {
         shared.keep_reply(task, reply, is_server);
     }
 
-    /// Lets the watches share their encoded events with those of other connections.
-    pub fn share_events(&mut self, events: Rc<EncodedEvents>) {
-        self.shared.borrow_mut().encoded_events = Some(events);
-    }
-
-    /// Lets the calls recognize retries of calls that other connections have refused.
-    pub fn share_deflections(&mut self, deflections: &Rc<RefCell<Deflections>>) {
-        self.shared.borrow_mut().node_deflections = Rc::clone(deflections);
-    }
-
     /// Wakes the tasks that sleep before a retry or until a deadline.
     pub fn tick(&mut self) {
         let shared = &mut *self.shared.borrow_mut();
@@ -233,7 +230,7 @@ impl Calls {
     pub fn expire(&mut self, now: Nanos) {
         let mut shared = self.shared.borrow_mut();
         shared.deflections.expire(now);
-        shared.node_deflections.borrow_mut().expire(now);
+        shared.api.deflections.borrow_mut().expire(now);
     }
 
     /// Whether [`Calls::poll`] has something to do.
@@ -261,12 +258,10 @@ impl Calls {
             shared.barrier = barrier;
             shared.view = node.view();
             shared.history_from = node.history_from();
+            shared.memory = node.memory();
             shared.decoded_bytes = 0;
             if std::mem::take(&mut shared.has_new_probe) {
                 shared.condition = node.condition();
-            }
-            if shared.reports.observer.is_none() {
-                shared.reports.observer = node.observer();
             }
             Logins::run(&mut shared, node);
         }
@@ -309,19 +304,13 @@ impl Calls {
                 if is_watch {
                     shared.tasks[task].watching = Some(id);
                 }
-                if let Ask::Stretch { password, salt } = &ask {
-                    node.stretch(id, password, *salt, deadline);
-                } else if let Ask::Scratch(job) = ask {
-                    if !node.run_scratch_job(id, job) {
-                        shared.sent.remove(&id);
-                        self.working -= 1;
-                        let why = "this server has no temporary files";
-                        let error = ErrorReply::new(ErrorCode::Internal, Effect::None, why);
-                        shared.keep_reply(task, Response::Error(error).into(), true);
+                match ask {
+                    Ask::Stretch { password, salt } => node.stretch(id, &password, salt, deadline),
+                    Ask::Scratch(job) => node.run_scratch_job(id, job),
+                    _ => {
+                        let user = shared.logins.note_user(node, user);
+                        ask.submit(node, id, user, now, deadline);
                     }
-                } else {
-                    let user = shared.logins.note_user(node, user);
-                    ask.submit(node, id, user, now, deadline);
                 }
             }
         }
@@ -410,16 +399,6 @@ impl Calls {
     /// Call it before new input arrives.
     pub fn set_availability(&mut self, availability: Availability) {
         self.shared.borrow_mut().availability = availability;
-    }
-
-    /// Takes the operator's settings.
-    pub fn set_settings(&mut self, settings: crate::ApiSettings) {
-        self.shared.borrow_mut().settings = settings;
-    }
-
-    /// Call it before each run.
-    pub fn set_memory(&mut self, memory: Option<NodeMemory>) {
-        self.shared.borrow_mut().memory = memory;
     }
 
     /// The number of refusals for lack of memory since the last call.

@@ -35,7 +35,7 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
     let mut errors = crate::alarm::errors(&status);
     errors.extend(status.leader.is_none().then(|| Status::NO_LEADER.message.into_owned()));
     errors.extend(call.shared().barrier.map(crate::probe::in_state));
-    let version = call.shared().settings.version;
+    let version = call.shared().api.settings.version;
     let mut response = StatusResponse {
         header: call.last_header(),
         version: version.to_string(),
@@ -145,7 +145,7 @@ pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvRe
         }
     }
     let compact_revision = watch::compact_revision(call);
-    let has_revision = call.shared().settings.version.of_storage().is_some();
+    let has_revision = call.shared().api.settings.version.of_storage().is_some();
     let hash_revision = if has_revision { at.0 as i64 } else { 0 };
     Ok(HashKvResponse { header: call.last_header(), hash, compact_revision, hash_revision })
 }
@@ -157,7 +157,7 @@ pub(crate) async fn metrics(call: &Call) -> Result<(), Status> {
 }
 
 pub(crate) fn version(call: &Call) -> Result<(), Status> {
-    let version = call.shared().settings.version;
+    let version = call.shared().api.settings.version;
     let cluster = version.of_cluster();
     let storage =
         version.of_storage().map(|it| format!(r#","storage":"{it}""#)).unwrap_or_default();

@@ -159,7 +159,7 @@ fn plan(shared: &mut Shared, attempt: Attempt) -> Option<u64> {
     if attempt.retry == Retry::Often {
         return shared.deflections.plan(attempt);
     }
-    shared.departures.plan(&mut shared.node_deflections.borrow_mut(), attempt)
+    shared.departures.plan(&mut shared.api.deflections.borrow_mut(), attempt)
 }
 
 /// The refused calls of one connection that have not returned to the node.

@@ -289,13 +289,12 @@ impl Batch {
 }
 
 fn send_whole(call: &Call, head: WatchResponse, events: Vec<Event>) {
-    let cache = call.shared().encoded_events.clone();
-    match cache {
-        // Sharing needs a second buffer. For a single event, that costs more than it saves.
-        Some(cache) if call.codec == Codec::Grpc && events.len() > 1 => {
-            call.output(Output::Message(frame(&head, cache.encode(events))));
-        }
-        _ => call.send(&WatchResponse { events, ..head }),
+    // Sharing needs a second buffer. For a single event, that costs more than it saves.
+    if call.codec == Codec::Grpc && events.len() > 1 {
+        let encoded = call.shared().api.events.encode(events);
+        call.output(Output::Message(frame(&head, encoded)));
+    } else {
+        call.send(&WatchResponse { events, ..head });
     }
 }
 

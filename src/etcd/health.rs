@@ -19,7 +19,7 @@ const SERVICE_UNKNOWN: i32 = 3;
 
 /// The status of a service whose status never changes.
 fn fixed_status(call: &Call, request: HealthCheckRequest) -> Option<i32> {
-    if !call.shared().settings.has_etcd_flags || request.service == READINESS {
+    if !call.shared().api.settings.has_etcd_flags || request.service == READINESS {
         return None;
     }
     Some(if request.service.is_empty() { SERVING } else { SERVICE_UNKNOWN })

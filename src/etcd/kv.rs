@@ -137,7 +137,7 @@ fn body(
 }
 
 async fn txn(call: &Call, request: TxnRequest) -> Result<(TxnResponse, Lists), Status> {
-    let configured = call.shared().settings.txn_ops.unwrap_or(usize::MAX);
+    let configured = call.shared().api.settings.txn_ops.unwrap_or(usize::MAX);
     check_lists(&request, call.view().max_txn_ops.min(configured))?;
     let list_bytes = list_bytes(&request);
     let mut held = call.hold(list_bytes);

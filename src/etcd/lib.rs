@@ -18,6 +18,7 @@
 //! | `call` | what a task can wait for |
 //! | `ask` | what a task can ask of the node |
 //! | `memory` | how much the tasks of all connections may keep |
+//! | `response_memory` | counts the responses that HTTP/2 has not written yet |
 //! | `port` | the interface to the node |
 //! | `outage` | calls at a node that is starting or has no leader |
 //! | `timeout` | the time limit that a client sets for a call that waits |
@@ -67,6 +68,7 @@ mod outage;
 mod port;
 mod probe;
 mod range;
+mod response_memory;
 mod roles;
 mod route;
 mod scratch;
@@ -84,13 +86,14 @@ pub use bolt::Source;
 pub use call::CallId;
 pub use calls::{Calls, NodeView, Output};
 pub use codec::{Codec, Rope};
-pub use deflection::{Availability, DEFLECTED, Deflections};
+pub use deflection::{Availability, DEFLECTED};
 pub use encoded_events::EncodedEvents;
 pub use memory::NodeMemory;
 pub use observer::WatchFigure;
 pub use observer::{CallObserver, GrpcMethod};
-pub use port::{Accounts, ApiSettings, Health, NodePort};
+pub use port::{Api, ApiSettings, NodePort};
 pub use probe::{Condition, Probe, ReadFailures};
+pub use response_memory::{Counted, SharedValues};
 pub use route::{Head, Opening, Refusal, host_name, is_browser, is_etcd_path, route};
 pub use scratch::{ScratchFile, ScratchJob};
 pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};

@@ -7,7 +7,7 @@
 //! - A token is reported as invalid only after the node has applied all acknowledged logins.
 //! - An open call counts as a use of its token.
 
-use crate::Accounts;
+use crate::NodePort;
 use crate::ask::Ask;
 use crate::call::{Call, CallId, Shared, unexpected};
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
@@ -80,7 +80,7 @@ impl Logins {
 
     /// Reports the user of a call to the server, unless the last call had the same one. Returns the
     /// user.
-    pub fn note_user(&mut self, node: &mut dyn Accounts, user: u64) -> u64 {
+    pub fn note_user(&mut self, node: &mut dyn NodePort, user: u64) -> u64 {
         let is_between_users =
             ![self.last_user, user].iter().any(|id| matches!(*id, 0 | SERVER_USER));
         if self.last_user != user
@@ -108,7 +108,7 @@ impl Logins {
     }
 
     /// Answers the pending lookups, and records the use of their tokens.
-    pub fn run(shared: &mut Shared, node: &mut dyn Accounts) {
+    pub fn run(shared: &mut Shared, node: &mut dyn NodePort) {
         shared.logins.certified = node.account(AccountKey::Certificate);
         if let Some(id) = shared.logins.certified.as_ref().map(|account| account.id) {
             // The limits for clients without a login end now.
@@ -152,7 +152,7 @@ impl Logins {
 }
 
 /// The user of a valid token.
-fn account_of(node: &dyn Accounts, token: &str, unix_s: u64) -> Option<Account> {
+fn account_of(node: &dyn NodePort, token: &str, unix_s: u64) -> Option<Account> {
     node.account(AccountKey::Token(TokenHash::of(token))).filter(|account| {
         account.used_s.is_some_and(|used_s| unix_s.saturating_sub(used_s) < TOKEN_IDLE_S)
     })

@@ -1,13 +1,16 @@
 //! [`NodePort`]: what the calls of this crate need from a node.
 
-use crate::{CallObserver, Condition, LoginInputs, NodeView, ScratchJob, Version};
+use crate::deflection::{Availability, Deflections};
+use crate::{CallObserver, Condition, EncodedEvents, LoginInputs, NodeMemory, NodeView};
+use crate::{ScratchJob, SharedValues, Version};
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::Command;
+use std::cell::RefCell;
 use std::rc::Rc;
 
 /// The operator's settings for this API. Its limits apply besides those of BeachDB.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ApiSettings {
     /// The version to report.
     pub version: Version,
@@ -17,28 +20,69 @@ pub struct ApiSettings {
     pub request_bytes: Option<u64>,
     /// The length of each list of a transaction.
     pub txn_ops: Option<usize>,
+    /// Whether the JSON calls are turned off.
+    pub refuses_json: bool,
+    /// The allowed values of `Host` in a JSON call without TLS, or none for all.
+    pub json_hosts: Vec<String>,
 }
 
-/// The node, as one connection sees it.
-pub trait NodePort: Accounts + Health {
-    /// Its state now.
+/// The state of the API that all connections of an event loop share.
+#[derive(Default)]
+pub struct Api {
+    /// The operator's settings.
+    pub settings: ApiSettings,
+    /// The values in the unwritten events.
+    pub values: Rc<SharedValues>,
+    /// The event lists of this turn. Responses share their encodings, just as they share values.
+    pub events: EncodedEvents,
+    pub(crate) observer: Option<Rc<dyn CallObserver>>,
+    /// The calls that any connection has recently refused.
+    pub(crate) deflections: RefCell<Deflections>,
+}
+
+impl Api {
+    /// `observer` counts the calls.
+    pub fn new(settings: ApiSettings, observer: Rc<dyn CallObserver>) -> Self {
+        Self { settings, observer: Some(observer), ..Self::default() }
+    }
+}
+
+/// The node and its server, as one connection sees them during its turn.
+pub trait NodePort {
+    /// What the connection shares with the others.
+    fn api(&self) -> &Rc<Api>;
+    /// The node's state now.
     fn view(&self) -> NodeView;
     /// The revision to which a restore or a recovery has jumped, or zero. It has no changes.
-    fn history_from(&self) -> SequenceNumber {
-        SequenceNumber::ZERO
-    }
+    fn history_from(&self) -> SequenceNumber;
+    /// What the node's health means for its calls.
+    fn availability(&self) -> Availability;
+    /// The name of the node's state, if it refuses linearizable requests even with a leader.
+    fn barrier(&self) -> Option<&'static str>;
+    /// The state that probes report.
+    fn condition(&self) -> Condition;
+    /// The page `/metrics`.
+    fn metrics(&self) -> String;
+    /// The memory of all connections; `None` if it has no limit.
+    fn memory(&self) -> Option<NodeMemory>;
+
     /// Sends a command. Its reply comes through [`Calls::deliver`](crate::Calls::deliver).
     fn submit(&mut self, command: Command<'_>);
     /// Makes the node answer a watch now, even without a change.
     fn end_wait(&mut self, id: u64);
-    /// Runs a job outside the event loop, and returns whether a reply will follow.
-    fn run_scratch_job(&mut self, _id: u64, _job: ScratchJob) -> bool {
-        false
-    }
-}
+    /// Runs a job outside the event loop. Its result arrives as the value in a reply.
+    fn run_scratch_job(&mut self, id: u64, job: ScratchJob);
+    /// Computes the slow hash of a password, which arrives as the value in a reply.
+    fn stretch(&mut self, id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos);
+    /// Counts the calls that were refused for lack of memory, and those that violated HTTP/2.
+    fn count_refusals(&mut self, for_memory: u64, for_protocol: u64);
 
-/// What logins need.
-pub trait Accounts {
+    /// Whether the connection uses TLS.
+    fn uses_tls(&self) -> bool;
+    /// Whether a request without TLS may address the server by this host name.
+    fn is_own_name(&self, name: &str) -> bool;
+    /// Whether the client must log in first. No large request is buffered for such a client.
+    fn needs_login(&self) -> bool;
     /// Looks up a user.
     fn account(&self, key: AccountKey<'_>) -> Option<Account>;
     /// The connection has a call of another user than before.
@@ -47,18 +91,4 @@ pub trait Accounts {
     fn unix_s(&self) -> u64;
     /// The inputs for a new token or password. The random bits differ in each call.
     fn login_inputs(&mut self) -> LoginInputs;
-    /// Computes the slow hash of a password, which arrives as the value in a reply.
-    fn stretch(&mut self, id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos);
-}
-
-/// What probes and metrics need.
-pub trait Health {
-    /// The state that probes report.
-    fn condition(&self) -> Condition;
-    /// The name of the node's state, if it refuses linearizable requests even with a leader.
-    fn barrier(&self) -> Option<&'static str>;
-    /// The page `/metrics`.
-    fn metrics(&self) -> String;
-    /// Who counts the ended calls.
-    fn observer(&self) -> Option<Rc<dyn CallObserver>>;
 }

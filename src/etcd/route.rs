@@ -6,7 +6,8 @@
 //! in a way that no page controls.
 
 use crate::deflection::Retry;
-use crate::{Code, Codec, Probe};
+use crate::{Code, Codec, NodePort, Probe};
+use beachdb_base::address::Address;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS};
 
 macro_rules! methods {
@@ -96,6 +97,13 @@ methods! {
     Health "/grpc.health.v1.Health/Check";
     HealthWatch "/grpc.health.v1.Health/Watch";
 }
+
+const NO_JSON: Refusal =
+    Refusal { status: (404, "Not Found"), body: "The JSON calls are turned off. Use gRPC.\n" };
+const WRONG_HOST: Refusal = Refusal {
+    status: (421, "Misdirected Request"),
+    body: "The Host header is not among the hosts that this server allows.\n",
+};
 
 /// The prefixes of JSON paths.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
@@ -203,12 +211,8 @@ pub fn is_etcd_path(target: &str) -> bool {
         || PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// The call that a request makes. `accepts_name` decides whether a JSON request may address the
-/// server by a host name. It also learns whether the call needs a login, if logins are on.
-pub fn route(
-    head: &impl Head,
-    accepts_name: impl FnOnce(&str, bool) -> bool,
-) -> Result<Opening, Refusal> {
+/// The call that a request makes, if the server allows it.
+pub fn route(head: &impl Head, node: &dyn NodePort) -> Result<Opening, Refusal> {
     let refuse = |status, body| Err(Refusal { status, body });
     if head.header("origin").is_some() {
         return refuse(
@@ -241,11 +245,15 @@ pub fn route(
     let header = |name| head.header(name).map(str::as_bytes);
     let is_private = http_method == "POST" || (method == Method::Metrics && is_browser(header));
     let needs_login = method != Method::Metrics;
-    if !is_grpc && is_private && name().is_some_and(|name| !accepts_name(name, needs_login)) {
+    let is_protected = || node.uses_tls() || needs_login && node.view().requires_login;
+    if !is_grpc && is_private && name().is_some_and(|it| !is_protected() && !node.is_own_name(it)) {
         return refuse(
             (421, "Misdirected Request"),
             "Without TLS or logins, the Host header must be an IP address, localhost, or a name in --advertise or --allow-hosts.\n",
         );
+    }
+    if !is_grpc {
+        check_json(head, node)?;
     }
     let timeout_ns = head.header("grpc-timeout").and_then(parse_timeout);
     let token = crate::token::in_head(head, codec);
@@ -261,6 +269,22 @@ pub fn route(
         needs_leader: needs_leader == Some("true"),
         retry: if is_grpc { Retry::of_grpc(head, method) } else { Retry::Unknown },
     })
+}
+
+/// Applies the operator's settings to a request that is not gRPC.
+fn check_json(head: &impl Head, node: &dyn NodePort) -> Result<(), Refusal> {
+    let settings = &node.api().settings;
+    if settings.refuses_json && head.path().starts_with("/v3") {
+        return Err(NO_JSON);
+    }
+
+    let host = head.header("host").unwrap_or_default();
+    let host = Address::parse(host).map_or(host, |address| address.host);
+    let allows = |allowed: &String| allowed == "*" || allowed.eq_ignore_ascii_case(host);
+    if node.uses_tls() || settings.json_hosts.is_empty() || settings.json_hosts.iter().any(allows) {
+        return Ok(());
+    }
+    Err(WRONG_HOST)
 }
 
 /// The name in a Host header; `None` for an IP address and for `localhost`.

@@ -1,8 +1,10 @@
 //! [`FakeNode`]: a node for the tests of single calls.
 
-use crate::{Accounts, CallObserver, Condition, Health, LoginInputs, NodePort, NodeView};
-use beachdb_base::Nanos;
+use crate::{
+    Api, Availability, Condition, LoginInputs, NodeMemory, NodePort, NodeView, ScratchJob,
+};
 use beachdb_base::access::{Account, AccountKey, SlowSalt, TokenHash};
+use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::Command;
 use std::rc::Rc;
 
@@ -12,12 +14,14 @@ pub(crate) struct FakeNode<F> {
     pub unix_s: u64,
     /// The only login token, and its user.
     pub token: Option<(TokenHash, Account)>,
+    pub memory: Option<NodeMemory>,
+    api: Rc<Api>,
     on_command: F,
 }
 
 impl<F: FnMut(Command<'_>)> FakeNode<F> {
     pub fn new(view: NodeView, on_command: F) -> Self {
-        Self { view, unix_s: 0, token: None, on_command }
+        Self { view, unix_s: 0, token: None, memory: None, api: Rc::default(), on_command }
     }
 }
 
@@ -31,9 +35,7 @@ impl<F: FnMut(Command<'_>)> NodePort for FakeNode<F> {
     }
 
     fn end_wait(&mut self, _: u64) {}
-}
 
-impl<F> Accounts for FakeNode<F> {
     fn account(&self, key: AccountKey<'_>) -> Option<Account> {
         let (hash, account) = self.token.clone()?;
         (key == AccountKey::Token(hash)).then_some(account)
@@ -50,9 +52,7 @@ impl<F> Accounts for FakeNode<F> {
     }
 
     fn stretch(&mut self, _: u64, _: &[u8], _: SlowSalt, _: Nanos) {}
-}
 
-impl<F> Health for FakeNode<F> {
     fn condition(&self) -> Condition {
         Condition::default()
     }
@@ -65,7 +65,35 @@ impl<F> Health for FakeNode<F> {
         String::new()
     }
 
-    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
-        None
+    fn api(&self) -> &Rc<Api> {
+        &self.api
+    }
+
+    fn history_from(&self) -> SequenceNumber {
+        SequenceNumber::ZERO
+    }
+
+    fn availability(&self) -> Availability {
+        Availability::Normal
+    }
+
+    fn memory(&self) -> Option<NodeMemory> {
+        self.memory
+    }
+
+    fn run_scratch_job(&mut self, _: u64, _: ScratchJob) {}
+
+    fn count_refusals(&mut self, _: u64, _: u64) {}
+
+    fn uses_tls(&self) -> bool {
+        false
+    }
+
+    fn is_own_name(&self, name: &str) -> bool {
+        name == "own"
+    }
+
+    fn needs_login(&self) -> bool {
+        false
     }
 }

@@ -1,12 +1,10 @@
 //! [`FakeHost`]: the server behind one connection, for unit tests and fuzzers.
 
-use crate::clients::host::LoginStep;
-use crate::clients::host::{Host, HostNames, Intake, Policy, Receipt};
-use crate::clients::rules::ClientRules;
-use beachdb_base::Nanos;
+use crate::clients::host::{Host, LoginStep, Receipt};
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
+use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_etcd::{
-    Accounts, Availability, CallObserver, Condition, Health, LoginInputs, NodePort, NodeView,
+    Api, Availability, Condition, LoginInputs, NodeMemory, NodePort, NodeView, ScratchJob,
 };
 use beachdb_proto::{Command, ErrorCode, Request};
 use std::ops::Range;
@@ -31,17 +29,17 @@ pub struct FakeHost<R> {
     pub needs_login: bool,
     /// Every request is refused at once.
     pub is_busy: bool,
-    /// The limits on etcd's API.
-    pub rules: ClientRules,
+    /// The shared state of etcd's API.
+    pub api: Rc<Api>,
 }
 
-impl<R: Recorder> Intake for FakeHost<R> {
+impl<R: Recorder> Host for FakeHost<R> {
     fn has_time(&self) -> bool {
         true
     }
 
-    fn needs_login(&self) -> bool {
-        self.needs_login
+    fn holds_connection(&mut self) -> bool {
+        false
     }
 
     fn take(&mut self, id: u64, request: Request<'_>, time: Range<Nanos>, bytes: usize) -> Receipt {
@@ -61,9 +59,7 @@ impl<R: Recorder> NodePort for FakeHost<R> {
     }
 
     fn end_wait(&mut self, _: u64) {}
-}
 
-impl<R> Accounts for FakeHost<R> {
     fn account(&self, _: AccountKey<'_>) -> Option<Account> {
         None
     }
@@ -79,9 +75,7 @@ impl<R> Accounts for FakeHost<R> {
     }
 
     fn stretch(&mut self, _: u64, _: &[u8], _: SlowSalt, _: Nanos) {}
-}
 
-impl<R> Health for FakeHost<R> {
     fn condition(&self) -> Condition {
         Condition::default()
     }
@@ -94,33 +88,35 @@ impl<R> Health for FakeHost<R> {
         "tides 2".into()
     }
 
-    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
+    fn api(&self) -> &Rc<Api> {
+        &self.api
+    }
+
+    fn history_from(&self) -> SequenceNumber {
+        SequenceNumber::ZERO
+    }
+
+    fn availability(&self) -> Availability {
+        Availability::Normal
+    }
+
+    fn memory(&self) -> Option<NodeMemory> {
         None
     }
-}
 
-impl<R> HostNames for FakeHost<R> {
-    fn accepts(&self, name: &str, needs_login: bool) -> bool {
-        (needs_login && self.view.requires_login) || name == "own"
-    }
-}
+    fn run_scratch_job(&mut self, _: u64, _: ScratchJob) {}
 
-impl<R: Recorder> Host for FakeHost<R> {
-    fn policy(&self) -> Policy<'_> {
-        Policy {
-            rules: &self.rules,
-            uses_tls: false,
-            names: self,
-            availability: Availability::Normal,
-            memory: None,
-            shared_values: None,
-            deflections: None,
-        }
-    }
+    fn count_refusals(&mut self, _: u64, _: u64) {}
 
-    fn holds_connection(&mut self) -> bool {
+    fn uses_tls(&self) -> bool {
         false
     }
 
-    fn count_refusals(&mut self, _: u64, _: u64) {}
+    fn is_own_name(&self, name: &str) -> bool {
+        name == "own"
+    }
+
+    fn needs_login(&self) -> bool {
+        self.needs_login
+    }
 }

@@ -59,7 +59,7 @@ impl<'a> Download<'a> {
     fn respond(&self, blob: Bytes) {
         let header = self.call.header(self.revision);
         let remaining_bytes = self.file_bytes.saturating_sub(self.sent_bytes);
-        let version = self.call.shared().settings.version.of_storage().unwrap_or_default();
+        let version = self.call.shared().api.settings.version.of_storage().unwrap_or_default();
         self.call.send(&SnapshotResponse { header, remaining_bytes, blob, version });
     }
 }

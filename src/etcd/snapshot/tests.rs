@@ -87,7 +87,6 @@ impl StalledDownload {
     /// each of which renews its pin.
     fn tick(&mut self, second: u64, others: usize) -> usize {
         let mut node = Node::default();
-        self.calls.set_memory(Some(NodeMemory { limit: MEMORY_BYTES, others, unsent: 0 }));
         self.calls.tick();
         while self.calls.is_runnable() {
             let view = NodeView {
@@ -96,6 +95,7 @@ impl StalledDownload {
                 ..NodeView::default()
             };
             let mut port = FakeNode::new(view, |command| node.answer(command));
+            port.memory = Some(NodeMemory { limit: MEMORY_BYTES, others, unsent: 0 });
             self.calls.poll(Nanos::from_millis(second * 1_000), &mut port);
             node.replies.drain(..).for_each(|(id, reply)| self.calls.deliver(id, reply));
         }

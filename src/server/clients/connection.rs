@@ -850,13 +850,13 @@ impl Connection {
                 }
                 step
             }
-            Wire::Http if let Some(mut etcd) = EtcdPort::of_request(bytes) => {
+            Wire::Http if let Some(mut etcd) = EtcdPort::of_request(bytes, host.api()) => {
                 // A gRPC client sends no call before the server's first frame. If the connection
                 // ends without one, the client uses its other nodes.
                 let is_unserved = etcd.is_http2()
                     && (self.is_winding_down
                         || host.view().is_starting
-                        || host.policy().availability == Availability::Closed);
+                        || host.availability() == Availability::Closed);
                 let is_held = is_unserved && !self.is_winding_down && host.holds_connection();
                 if is_held {
                     etcd.hold();
@@ -888,7 +888,11 @@ impl Connection {
         if self.output.is_empty() {
             self.taken_at = now;
         }
-        etcd.drive(now, fresh, host, &mut self.output);
+        if host.has_time() {
+            etcd.drive(now, fresh, host, &mut self.output);
+        } else {
+            etcd.buffer(fresh);
+        }
         if etcd.is_finished() || self.input_ended && !etcd.has_work() {
             etcd.abandon(now, host);
             self.close_gently();

@@ -20,26 +20,17 @@ mod frames;
 mod http1;
 mod http2;
 mod peer;
-mod response_memory;
 mod websocket;
 
-pub use response_memory::SharedValues;
-
-use crate::clients::host::{Host, Policy};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::Deflections;
-use beachdb_etcd::{CallId, Calls, is_etcd_path};
+use beachdb_etcd::{Api, CallId, Calls, NodePort, is_etcd_path};
 use beachdb_proto::Reply;
 use deferred_handshake::DeferredHandshake;
 use http1::Http1;
 use http2::Http2;
-use std::cell::RefCell;
 use std::rc::Rc;
-
-/// The calls that any connection has recently refused.
-pub(crate) type SharedDeflections = Rc<RefCell<Deflections>>;
 
 /// The most memory for a client that has not logged in. Its first call contains both its login and
 /// its request.
@@ -53,7 +44,7 @@ trait Transport: std::fmt::Debug {
     /// Bytes of the client have arrived.
     fn feed(&mut self, bytes: &[u8]);
     /// Passes what has arrived to the calls.
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, policy: &Policy<'_>);
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, node: &dyn NodePort);
     /// Appends what the calls have for the client.
     fn send(&mut self, calls: &mut Calls, output: &mut Output);
     /// Takes no further calls, and ends when the open ones have ended.
@@ -109,7 +100,7 @@ pub struct EtcdPort {
 impl EtcdPort {
     /// Creates the port for a connection that begins with this HTTP request line. Returns `None` if
     /// the request does not belong to the API.
-    pub fn of_request(first_bytes: &[u8]) -> Option<Self> {
+    pub fn of_request(first_bytes: &[u8], api: &Rc<Api>) -> Option<Self> {
         let mut words = first_bytes.splitn(3, |byte| *byte == b' ').map(std::str::from_utf8);
         let transport: Box<dyn Transport> = match (words.next()?.ok()?, words.next()?.ok()?) {
             ("PRI", "*") => Box::new(Http2::new()),
@@ -119,7 +110,7 @@ impl EtcdPort {
         let is_http2 = first_bytes.starts_with(b"PRI ");
         Some(Self {
             transport,
-            calls: Calls::default(),
+            calls: Calls::new(api),
             is_http2,
             is_winding_down: false,
             held_bytes: 0,
@@ -139,33 +130,39 @@ impl EtcdPort {
         }
     }
 
-    /// Takes `fresh` bytes, which may be none, and does everything that can be done now.
-    pub fn drive(&mut self, now: Nanos, fresh: &[u8], host: &mut impl Host, output: &mut Output) {
+    /// Only keeps `fresh` bytes, because the turn has no time for them.
+    pub fn buffer(&mut self, fresh: &[u8]) {
         self.transport.feed(fresh);
-        if !host.has_time() {
-            return self.count_held_bytes();
-        }
-        let policy = host.policy();
+        self.count_held_bytes();
+    }
+
+    /// Takes `fresh` bytes, which may be none, and does everything that can be done now.
+    pub fn drive(
+        &mut self,
+        now: Nanos,
+        fresh: &[u8],
+        node: &mut impl NodePort,
+        output: &mut Output,
+    ) {
+        self.transport.feed(fresh);
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
-            self.calls.set_availability(policy.availability);
-            self.calls.set_settings(policy.rules.api);
-            self.transport.receive(now, &mut self.calls, &policy);
+            self.calls.set_availability(node.availability());
+            self.transport.receive(now, &mut self.calls, node);
         }
         if self.is_winding_down {
             self.calls.end_endless();
         }
-        self.calls.set_memory(policy.memory);
-        self.calls.poll(now, host);
+        self.calls.poll(now, node);
         if self.calls.held_bytes() + self.transport.input_bytes() > MAX_UNAUTHENTICATED_BYTES
-            && host.needs_login()
+            && node.needs_login()
         {
-            self.calls.note_valid_user(host);
-            if host.needs_login() {
+            self.calls.note_valid_user(node);
+            if node.needs_login() {
                 self.stop(output);
             }
         }
         self.transport.send(&mut self.calls, output);
-        host.count_refusals(self.calls.take_refusals(), self.transport.take_protocol_errors());
+        node.count_refusals(self.calls.take_refusals(), self.transport.take_protocol_errors());
         if self.transport.take_progress() {
             self.blocked_since = None;
         }
@@ -193,9 +190,9 @@ impl EtcdPort {
 
     /// Cancels all calls after a disconnect, and tries to delete the keys of waiting Lock and
     /// Campaign calls.
-    pub fn abandon(&mut self, now: Nanos, host: &mut impl Host) {
+    pub fn abandon(&mut self, now: Nanos, node: &mut impl NodePort) {
         self.calls.cancel_all();
-        self.calls.poll(now, host);
+        self.calls.poll(now, node);
         self.count_held_bytes();
     }
 

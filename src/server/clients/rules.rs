@@ -4,15 +4,7 @@ use crate::net::listeners::{Endpoint, Security};
 use crate::settings::config::{Config, settings};
 use beachdb_base::address::Address;
 use beachdb_etcd::ApiSettings;
-use beachdb_etcd::{Head, Refusal};
 use std::net::SocketAddr;
-
-const NO_JSON: Refusal =
-    Refusal { status: (404, "Not Found"), body: "The JSON calls are turned off. Use gRPC.\n" };
-const WRONG_HOST: Refusal = Refusal {
-    status: (421, "Misdirected Request"),
-    body: "The Host header is not among the hosts that this server allows.\n",
-};
 
 /// The default restricts nothing.
 #[derive(Debug, Default)]
@@ -22,9 +14,6 @@ pub struct ClientRules {
     pub ignores_names: bool,
     /// Whether the advertised address has no TLS, although others have.
     pub advertises_plain: bool,
-    refuses_json: bool,
-    /// The allowed values of `Host`, or none for all.
-    json_hosts: Vec<String>,
 }
 
 impl ClientRules {
@@ -39,27 +28,12 @@ impl ClientRules {
                 has_etcd_flags: config.has_etcd_flags(),
                 request_bytes: values.find(&settings::ETCD_MAX_REQUEST_SIZE),
                 txn_ops: values.find(&settings::ETCD_MAX_TXN_OPS),
+                refuses_json: !values.get(&settings::ETCD_JSON),
+                json_hosts: values.list(&settings::ETCD_JSON_HOSTS),
             },
             ignores_names: !values.get(&settings::TLS_CLIENT_LOGINS),
             advertises_plain: advertises_plain(config),
-            refuses_json: !values.get(&settings::ETCD_JSON),
-            json_hosts: values.list(&settings::ETCD_JSON_HOSTS),
         }
-    }
-
-    /// Checks a request that is not gRPC.
-    pub(crate) fn check_json(&self, head: &impl Head, uses_tls: bool) -> Result<(), Refusal> {
-        if self.refuses_json && head.path().starts_with("/v3") {
-            return Err(NO_JSON);
-        }
-
-        let host = head.header("host").unwrap_or_default();
-        let host = Address::parse(host).map_or(host, |address| address.host);
-        let allows = |allowed: &String| allowed == "*" || allowed.eq_ignore_ascii_case(host);
-        if uses_tls || self.json_hosts.is_empty() || self.json_hosts.iter().any(allows) {
-            return Ok(());
-        }
-        Err(WRONG_HOST)
     }
 }
 

@@ -9,7 +9,6 @@ use crate::clients::refused_clients::{Cause, RefusedClients};
 use crate::observation::counters::CloseReason;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
-use beachdb_node::Action;
 use beachdb_node::Origin;
 use beachdb_proto::Operation;
 use beachdb_proto::{
@@ -159,7 +158,7 @@ impl ClientAdmin {
                     (Opcode::Admin, disconnect_address(cx, clients, origin, &text))
                 }
             };
-            cx.effects.push(Action::Reply { origin, opcode, reply: response.into(), path });
+            cx.reply(origin, opcode, response, path);
         }
     }
 

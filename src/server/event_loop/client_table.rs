@@ -5,13 +5,13 @@ use super::queue_limits;
 use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
-use crate::clients::etcd::{SharedDeflections, SharedValues};
 use crate::observation::counters::{CloseReason, Gauges};
 use crate::observation::limit_hits::Limit;
 use crate::observation::logging::field_value;
 use beachdb_base::Nanos;
 use beachdb_base::limits::reserve_for_others;
 use beachdb_env::net;
+use beachdb_etcd::SharedValues;
 use beachdb_node::Event;
 use beachdb_proto::ErrorReply;
 use slotmap::SlotMap;
@@ -50,8 +50,7 @@ pub(super) struct Clients {
     /// The sum of [`Client::counted_output`].
     output_bytes: usize,
     /// The values that this sum counts more than once.
-    pub shared_values: Rc<SharedValues>,
-    pub deflections: SharedDeflections,
+    shared_values: Rc<SharedValues>,
 }
 
 impl Index<ClientKey> for Clients {
@@ -69,6 +68,10 @@ impl IndexMut<ClientKey> for Clients {
 }
 
 impl Clients {
+    pub fn new(shared_values: Rc<SharedValues>) -> Self {
+        Self { shared_values, ..Self::default() }
+    }
+
     pub fn get(&self, key: ClientKey) -> Option<&Client> {
         self.slots.get(key)
     }

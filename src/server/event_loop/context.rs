@@ -16,12 +16,13 @@ use crate::observation::metrics::{Scrape, node_metrics};
 use crate::peers::Peers;
 use crate::settings::config::exposure::allows_host;
 use crate::settings::reload::Reloader;
+use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_env::net::Network;
 use beachdb_env::{Clock, Disk, Env, Jobs};
-use beachdb_etcd::Condition;
-use beachdb_node::Action;
-use beachdb_node::Event;
+use beachdb_etcd::{Api, Availability, Condition};
+use beachdb_node::{Action, Event, NodeState, Origin};
+use beachdb_proto::{Opcode, Response};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -71,6 +72,7 @@ pub struct Context {
     pub counters: Counters,
     /// Each connection that uses etcd's API counts its calls here.
     pub calls: Rc<CallCounts>,
+    pub etcd: Rc<Api>,
     pub records: RequestRecords,
     pub login_clock: LoginClock,
     pub(super) scratch_jobs: ScratchJobs,
@@ -100,6 +102,7 @@ impl Context {
     ) -> Self {
         let now = env.clock.now();
         let wall_ms = env.clock.wall_ms().unwrap_or(0);
+        let calls = Rc::<CallCounts>::default();
         Self {
             now,
             responding_at: Nanos::ZERO,
@@ -114,10 +117,11 @@ impl Context {
             effects: Vec::new(),
             peers,
             records: RequestRecords::new(NodeId(settings.node_id), limits.slow_log),
+            etcd: Rc::new(Api::new(settings.rules.api.clone(), Rc::clone(&calls) as _)),
             settings,
             limits,
             counters: Counters::default(),
-            calls: Rc::default(),
+            calls,
             login_clock: LoginClock::new(now, wall_ms),
             started: wall_ms.saturating_mul(1_000_000).saturating_sub(now.0),
             sweep_at: None,
@@ -128,6 +132,11 @@ impl Context {
     #[inline]
     pub fn step(&mut self, at: Nanos, event: Event) {
         self.service.handle(at, event, &mut self.effects);
+    }
+
+    /// Queues the reply to a request that the server answers without the node.
+    pub fn reply(&mut self, origin: Origin, opcode: Opcode, response: Response, path: Breakdown) {
+        self.effects.push(Action::Reply { origin, opcode, reply: response.into(), path });
     }
 
     /// Counts that a client has hit a limit. Returns whether the caller should log it.
@@ -156,6 +165,20 @@ impl Context {
         Err(node.status(self.now).not_ready_reason.unwrap_or_else(|| "starting".into()))
     }
 
+    /// What the node's health means for the calls of etcd's API.
+    pub fn availability(&self) -> Availability {
+        let node = self.service.node();
+        if node.sends_clients_away() {
+            Availability::Closed
+        } else if node.is_cut_off() {
+            Availability::CutOff { is_first: !node.hears_lower_member() }
+        } else if node.state() == NodeState::Unhealthy {
+            Availability::Unhealthy
+        } else {
+            Availability::Normal
+        }
+    }
+
     /// The state that etcd's probes report.
     pub fn condition(&self) -> Condition {
         let node = self.service.node();
@@ -181,12 +204,7 @@ impl Context {
         node_metrics(&mut out, &figures);
         out.space(node.used_space());
         out.split_data(node.rival_count(self.now), &node.differing_members());
-        etcd::add_node(
-            &mut out,
-            &figures,
-            node.config().reserve_bytes,
-            self.settings.rules.api.version,
-        );
+        etcd::add_node(&mut out, &figures, node.config().reserve_bytes, self.etcd.settings.version);
         etcd::add_replica(&mut out, node.raft(), node.key_counts());
         if let Some(bytes) = self.system.virtual_bytes() {
             etcd::add_virtual_memory(&mut out, bytes);

@@ -3,95 +3,37 @@
 
 use super::EventLoop;
 use super::context::Context;
-use super::front::Front;
+use super::dispatcher::Dispatcher;
 use super::serving::Input;
 use crate::clients::client::ClientKey;
 use crate::clients::host::LoginStep;
-use crate::clients::login_delays::{DELAY_NS, LoginDelays, WaitingLogin};
-use crate::clients::password_lane::{PasswordLane, Waiter};
+use crate::clients::login_delays::{DELAY_NS, WaitingLogin};
+use crate::clients::password_lane::Waiter;
 use crate::clients::refused_clients::Cause;
-use beachdb_base::access::{Account, AccountKey, SlowSalt, Verifier};
+use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::Completion;
-use beachdb_etcd::Accounts;
-use beachdb_etcd::LoginInputs;
-use beachdb_node::Action;
 use beachdb_node::Origin;
 use beachdb_proto::Command;
 use beachdb_proto::peer::ReportFrame;
 use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response};
 use bytes::Bytes;
 
-const HASH_TOO_LATE: &str =
-    "the password cannot be hashed in time, because too many logins are waiting; retry";
 const TOO_MANY_HASHES: &str =
     "turn: too many passwords from this address wait for their hash; retry";
+const HASH_TOO_LATE: &str =
+    "the password cannot be hashed in time, because too many logins are waiting; retry";
 
-/// The logins that wait for their delay or for their slow hash.
-#[derive(Default)]
-pub(super) struct Logins {
-    delays: LoginDelays,
-    passwords: PasswordLane,
-}
-
-impl Logins {
-    pub fn next_wakeup(&self) -> Option<Nanos> {
-        self.delays.next_due()
-    }
-}
-
-fn reply(origin: Origin, received_at: Nanos, response: Response) -> Action {
-    Action::Reply {
-        origin,
-        opcode: Opcode::Auth,
-        reply: response.into(),
-        path: Breakdown::begun(received_at, 0),
-    }
-}
-
-impl Accounts for Front<'_> {
-    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
-        self.cx.service.node().account(self.conn, key)
-    }
-
-    fn note_user(&mut self, user: u64) {
-        self.cx.service.node_mut().note_user(self.conn, user);
-        self.has_new_user = true;
-    }
-
-    fn unix_s(&self) -> u64 {
-        self.cx.login_clock.unix_s(self.at, self.cx.wall_ms())
-    }
-
-    fn login_inputs(&mut self) -> LoginInputs {
-        let mut random = self.cx.system.random();
-        LoginInputs {
-            token_bits: std::array::from_fn(|_| random.next_u64()),
-            salt_bits: std::array::from_fn(|_| random.next_u64()),
-        }
-    }
-
-    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos) {
-        if self.logins.passwords.is_full(self.address.ip()) {
-            return self.refuse_login(request_id, TOO_MANY_HASHES);
-        }
-        let origin = Origin { conn: self.conn, request_id };
-        let waiter = Waiter::Call { origin, password: password.to_vec(), deadline };
-        self.logins.passwords.push(self.at, self.address.ip(), waiter, salt);
-    }
-}
-
-impl Front<'_> {
+impl Dispatcher<'_> {
     /// An AUTH has arrived.
     pub fn begin_login(&mut self, command: &Command<'_>, auth: AuthRequest<'_>) -> LoginStep {
         let address = self.address.ip();
         let is_slow = self.cx.service.node().verifier(auth.user).slow_salt().is_some();
-        if is_slow && self.logins.passwords.is_full(address) {
-            self.refuse_login(command.id, TOO_MANY_HASHES);
+        if is_slow && !self.admits_hash(command.id) {
             return LoginStep::Refuse;
         }
-        match self.logins.delays.arrive(self.at, (self.conn, address), command, auth) {
+        match self.login_delays.arrive(self.at, (self.conn, address), command, auth) {
             LoginStep::Check => self.continue_login(WaitingLogin::new(self.conn, command, auth)),
             LoginStep::Delay => LoginStep::Delay,
             LoginStep::Refuse => {
@@ -107,11 +49,20 @@ impl Front<'_> {
     pub fn continue_login(&mut self, login: WaitingLogin) -> LoginStep {
         let salt = self.cx.service.node().verifier(login.auth().user).slow_salt();
         if let Some(salt) = salt.filter(|_| !login.is_stretched) {
-            self.logins.passwords.push(self.at, self.address.ip(), Waiter::Login(login), salt);
+            self.passwords.push(self.at, self.address.ip(), Waiter::Login(login), salt);
             return LoginStep::Delay;
         }
         self.check_login(login.command(), login.auth());
         LoginStep::Check
+    }
+
+    /// Refuses a request if too many passwords of its client's address wait for their hash.
+    pub fn admits_hash(&mut self, request_id: u64) -> bool {
+        let is_full = self.passwords.is_full(self.address.ip());
+        if is_full {
+            self.refuse_login(request_id, TOO_MANY_HASHES);
+        }
+        !is_full
     }
 
     fn refuse_login(&mut self, request_id: u64, message: &str) {
@@ -120,18 +71,18 @@ impl Front<'_> {
             ..ErrorReply::new(ErrorCode::Busy, Effect::None, message)
         };
         let origin = Origin { conn: self.conn, request_id };
-        self.cx.effects.push(reply(origin, self.at, Response::Error(error)));
+        self.cx.reply(origin, Opcode::Auth, Response::Error(error), Breakdown::begun(self.at, 0));
     }
 
     /// Lets the node check a login.
     fn check_login(&mut self, command: Command<'_>, auth: AuthRequest<'_>) {
         let id = command.id;
-        self.pass_on(command);
+        self.cx.service.submit(self.at, self.conn, command, &mut self.cx.effects);
         self.has_new_user = true;
         let refusal = self.refusal(id);
         // A node that lags answers a wrong token with BUSY, which also reveals that it is wrong.
         if refusal.is_some() {
-            self.logins.delays.failed(self.at, self.address.ip());
+            self.login_delays.failed(self.at, self.address.ip());
         }
         if refusal == Some(ErrorCode::AuthFailed) {
             let is_known = self.cx.service.node().verifier(auth.user) != Verifier::NOBODY;
@@ -144,9 +95,14 @@ impl Front<'_> {
 impl EventLoop {
     pub(super) fn start_stretch(&mut self) {
         let is_open = |conn| self.clients.get(ClientKey::of(conn)).is_some();
-        for origin in self.logins.passwords.start(self.cx.now, &*self.cx.jobs, is_open) {
+        for origin in self.passwords.start(self.cx.now, &*self.cx.jobs, is_open) {
             let error = ErrorReply::new(ErrorCode::DeadlineExceeded, Effect::None, HASH_TOO_LATE);
-            self.cx.effects.push(reply(origin, self.cx.now, Response::Error(error)));
+            self.cx.reply(
+                origin,
+                Opcode::Auth,
+                Response::Error(error),
+                Breakdown::begun(self.cx.now, 0),
+            );
         }
     }
 
@@ -169,7 +125,7 @@ impl EventLoop {
 
     /// Takes the completion of a slow hash, and returns any other one.
     pub(super) fn stretched(&mut self, now: Nanos, done: Completion) -> Result<(), Completion> {
-        match self.logins.passwords.job_done(done)? {
+        match self.passwords.job_done(done)? {
             (Waiter::Login(mut login), hash) => {
                 login.token = hash;
                 login.is_stretched = true;
@@ -178,14 +134,14 @@ impl EventLoop {
             (Waiter::Call { origin, .. }, hash) => {
                 let seq = SequenceNumber::ZERO;
                 let response = Response::Value { seq, applied: seq, value: hash.into() };
-                self.cx.effects.push(reply(origin, now, response));
+                self.cx.reply(origin, Opcode::Auth, response, Breakdown::begun(now, 0));
             }
         }
         Ok(())
     }
 
     pub(super) fn check_due_logins(&mut self, now: Nanos) {
-        while let Some(login) = self.logins.delays.take_due(now) {
+        while let Some(login) = self.login_delays.take_due(now) {
             self.serve(self.cx.clock.now(), ClientKey::of(login.conn), Input::Login(login));
         }
     }

@@ -13,19 +13,6 @@ const MOVE_STREAMS_NS: u64 = 5_000_000_000;
 /// It also sweeps this often, so that its calls continue soon after it has a leader again.
 const CUT_OFF_SWEEP_NS: u64 = 100_000_000;
 
-pub(super) fn availability(cx: &Context) -> Availability {
-    let node = cx.service.node();
-    if node.sends_clients_away() {
-        Availability::Closed
-    } else if node.is_cut_off() {
-        Availability::CutOff { is_first: !node.hears_lower_member() }
-    } else if node.state() == NodeState::Unhealthy {
-        Availability::Unhealthy
-    } else {
-        Availability::Normal
-    }
-}
-
 /// The loop's reaction to a node that cannot serve.
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
@@ -43,7 +30,7 @@ impl Leaving {
     /// Sends etcd's clients away from a node that cannot serve. Under etcd's flags, a removed
     /// node then exits. Returns true when that is due.
     pub fn follow_state(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
-        let availability = availability(cx);
+        let availability = cx.availability();
         if availability == Availability::Closed && self.availability != availability {
             clients.wind_down(cx);
         }

@@ -42,9 +42,9 @@ mod admin;
 mod client_table;
 mod connection_limits;
 mod context;
+mod dispatcher;
 mod draining;
 mod founding;
-mod front;
 mod handshakes;
 mod logins;
 mod membership;
@@ -53,11 +53,11 @@ mod neighbors;
 mod ports;
 mod queue_limits;
 mod readiness;
+mod reconnects;
 mod recording;
 mod reloading;
 mod reply_limits;
 mod request_limits;
-mod returning;
 mod scratch_jobs;
 mod sending;
 mod service;
@@ -74,6 +74,8 @@ pub use service::{Node, Service};
 
 use crate::ServerError;
 use crate::clients::client::ClientKey;
+use crate::clients::login_delays::LoginDelays;
+use crate::clients::password_lane::PasswordLane;
 use crate::clients::request_records::RequestRecord;
 use crate::daemon::system::SIGNAL_TOKEN;
 use crate::net::listeners::Listeners;
@@ -100,14 +102,14 @@ use client_table::Clients;
 use connection_limits::ConnectionLimits;
 use draining::Stopping;
 use handshakes::Handshakes;
-use logins::Logins;
 use membership::Leaving;
 use readiness::Readiness;
+use reconnects::Reconnects;
 use recording::Recording;
 use request_limits::RequestLimits;
-use returning::Returning;
 use signal_hook::consts::{SIGHUP, SIGUSR1};
 use std::io::{self, IsTerminal};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use website::Website;
@@ -150,7 +152,8 @@ pub struct EventLoop {
     // The parts.
     acceptor: Acceptor,
     handshakes: Handshakes,
-    logins: Logins,
+    login_delays: LoginDelays,
+    passwords: PasswordLane,
     request_limits: RequestLimits,
     connection_limits: ConnectionLimits,
     admin: ClientAdmin,
@@ -158,7 +161,7 @@ pub struct EventLoop {
     recording: Recording,
     readiness: Readiness,
     leaving: Leaving,
-    returning: Returning,
+    reconnects: Reconnects,
     stopping: Stopping,
     region: Option<RegionHandle>,
 
@@ -194,18 +197,19 @@ impl EventLoop {
         let http_address = http.addresses().next();
         let http = if http.is_empty() { None } else { Some(HttpPort::new(http, HTTP)) };
         Self {
-            clients: Clients::default(),
+            clients: Clients::new(Rc::clone(&cx.etcd.values)),
             readiness: Readiness::new(listen, http_address),
             acceptor: Acceptor::new(cx.now, listener),
             handshakes: Handshakes::default(),
-            logins: Logins::default(),
+            login_delays: LoginDelays::default(),
+            passwords: PasswordLane::default(),
             request_limits: RequestLimits::default(),
             connection_limits: ConnectionLimits::default(),
             admin: ClientAdmin::default(),
             website: Website::new(http),
             recording: Recording::new(Recorder::new(dumper, cx.limits.p99_bound)),
             leaving: Leaving::default(),
-            returning: Returning::default(),
+            reconnects: Reconnects::default(),
             stopping: Stopping::default(),
             region,
             events: Vec::new(),
@@ -347,7 +351,7 @@ impl EventLoop {
             );
             self.stopping.begin_drain(&mut self.cx, &mut self.clients);
         }
-        self.returning.poll(&mut self.cx, &mut self.clients);
+        self.reconnects.poll(&mut self.cx, &mut self.clients);
         if self.stopping.continue_drain(&mut self.cx, &self.clients) {
             self.acceptor.close();
         }
@@ -359,7 +363,7 @@ impl EventLoop {
 
         // 8. Do the work that no request waits for. Timeouts are checked after this turn's reads
         //    and writes, so that a late loop does not blame its clients.
-        self.clients.shared_values.events.clear();
+        self.cx.etcd.events.clear();
         self.request_limits.end_turn(now, &self.clients);
         self.sweep();
         reply_limits::report(&mut self.cx, &self.clients);
@@ -436,12 +440,12 @@ impl EventLoop {
             self.tick_due,
             peers_due,
             self.handshakes.next_wakeup(&self.cx, &self.clients),
-            self.logins.next_wakeup(),
+            self.login_delays.next_due(),
             self.cx.next_sweep(),
             self.acceptor.next_wakeup(&self.clients),
             self.readiness.next_wakeup(),
             self.leaving.next_wakeup(),
-            self.returning.next_wakeup(),
+            self.reconnects.next_wakeup(),
             self.website.next_wakeup(),
             self.cx.settings.tls.next_poll(),
             self.stopping.next_wakeup(now, self.cx.limits.drain_timeout),

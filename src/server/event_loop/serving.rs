@@ -1,7 +1,7 @@
 //! Reads from the connections that are ready, and passes their requests to the node.
 
 use super::client_table::log_failed;
-use super::front::Front;
+use super::dispatcher::Dispatcher;
 use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET, queue_limits, reply_limits};
 use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
 use crate::clients::login_delays::WaitingLogin;
@@ -10,7 +10,6 @@ use crate::observation::limit_hits::Limit;
 use beachdb_base::Nanos;
 use beachdb_env::net::{MAX_BATCH_SOCKETS, Operation};
 use std::io;
-use std::rc::Rc;
 
 const _: () = assert!(MAX_BATCH_SOCKETS * SMALL_READ_BYTES <= READ_BUDGET_BYTES);
 
@@ -137,8 +136,6 @@ impl EventLoop {
     pub(super) fn serve(&mut self, at: Nanos, key: ClientKey, input: Input) {
         let now = self.cx.now;
         let gauges = self.clients.gauges();
-        let shared_values = Rc::clone(&self.clients.shared_values);
-        let deflections = Rc::clone(&self.clients.deflections);
         let Some(client) = self.clients.get_mut(key) else { return };
         // The input that is read now arrived while the connection waited for its turn.
         let arrived = match input {
@@ -152,16 +149,15 @@ impl EventLoop {
         }
         let mut failed = false;
         let requests = self.cx.counters.requests;
-        let mut front = Front {
+        let mut dispatcher = Dispatcher {
             cx: &mut self.cx,
             admin: &mut self.admin,
             recording: &mut self.recording,
-            logins: &mut self.logins,
-            returning: &mut self.returning,
+            login_delays: &mut self.login_delays,
+            passwords: &mut self.passwords,
+            reconnects: &mut self.reconnects,
             gauges,
             own_input_bytes: client.counted_input,
-            shared_values,
-            deflections,
             at,
             conn: key.number(),
             address: client.caller.address,
@@ -172,7 +168,7 @@ impl EventLoop {
         let was_http2 = client.connection.is_http2();
         let written = client.connection.output().len();
         if client.connection.can_resume() {
-            client.connection.advance(now, &mut front);
+            client.connection.advance(now, &mut dispatcher);
         }
         // A gRPC client has all its calls on this connection. If it gets their responses first, it
         // works on them while the loop reads the next calls. Every other turn reads in any case.
@@ -183,8 +179,8 @@ impl EventLoop {
             Input::Socket if client.wants_read() && !client.skipped_read => {
                 // If the server already holds many bytes, every connection continues in small
                 // steps.
-                let is_much = gauges.input_bytes + front.cx.limits.memory.input_bytes / 2
-                    > front.cx.input_limit();
+                let is_much = gauges.input_bytes + dispatcher.cx.limits.memory.input_bytes / 2
+                    > dispatcher.cx.input_limit();
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
                 (0, client.read(&mut self.scratch[..budget]))
             }
@@ -192,32 +188,32 @@ impl EventLoop {
                 (start, client.note_read(result, SMALL_READ_BYTES))
             }
             Input::Login(login) => {
-                front.continue_login(login);
+                dispatcher.continue_login(login);
                 (0, Ok(None))
             }
             Input::Socket | Input::Nothing => (0, Ok(None)),
         };
         match read {
-            Ok(Some(0)) => client.connection.feed_end(now, &mut front),
+            Ok(Some(0)) => client.connection.feed_end(now, &mut dispatcher),
             Ok(Some(n)) => {
                 let bytes = &self.scratch[start..start + n];
-                front.cx.counters.bytes_in += n as u64;
+                dispatcher.cx.counters.bytes_in += n as u64;
                 client.usage.total.received_bytes += n as u64;
                 client.recent_bytes += n;
                 // The node does not know a refused connection, and would not learn of its end.
                 if !client.refused {
-                    front.introduce(client.socket.take_names());
+                    dispatcher.introduce(client.socket.take_names());
                 }
                 self.request_limits.note_input(n);
                 // The first byte may have decided this.
-                front.uses_tls = client.socket.is_tls();
+                dispatcher.uses_tls = client.socket.is_tls();
                 if client.socket.is_plain_on_tls() {
                     client.connection.ask_for_tls(now, bytes);
                 } else {
-                    client.connection.feed(arrived, bytes, &mut front);
+                    client.connection.feed(arrived, bytes, &mut dispatcher);
                 }
                 if client.connection.speaks_etcd() {
-                    front.cx.counters.etcd_bytes.received += n as u64;
+                    dispatcher.cx.counters.etcd_bytes.received += n as u64;
                 }
             }
             Ok(None) => {
@@ -226,16 +222,18 @@ impl EventLoop {
                 }
             }
             Err(e) => {
-                let address = front.address;
-                if e.kind() == io::ErrorKind::TimedOut && front.cx.hit(Limit::DeadHost, address) {
+                let address = dispatcher.address;
+                if e.kind() == io::ErrorKind::TimedOut
+                    && dispatcher.cx.hit(Limit::DeadHost, address)
+                {
                     log::info!("clients: closed the connection of a dead host client={address}");
                 }
-                front.admin.note_failed_read(now, front.address, &e);
+                dispatcher.admin.note_failed_read(now, dispatcher.address, &e);
                 log_failed("reading", key, &e);
                 failed = true;
             }
         }
-        let has_new_user = front.has_new_user;
+        let has_new_user = dispatcher.has_new_user;
         if !was_http2 && client.connection.is_http2() {
             self.connection_limits.note_http2();
         }

@@ -4,10 +4,10 @@
 //! meanwhile. Other libraries might wait here instead of trying their next endpoint. They send
 //! settings or calls at once, and any such byte ends the connection.
 
-use super::{Http2, Policy, Transport};
+use super::{Http2, Transport};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
-use beachdb_etcd::Calls;
+use beachdb_etcd::{Calls, NodePort};
 
 /// The preface of HTTP/2, and a SETTINGS frame without settings.
 const GO_OPENING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -33,7 +33,7 @@ impl Transport for DeferredHandshake {
         }
     }
 
-    fn receive(&mut self, _: Nanos, _: &mut Calls, _: &Policy<'_>) {}
+    fn receive(&mut self, _: Nanos, _: &mut Calls, _: &dyn NodePort) {}
 
     fn send(&mut self, _: &mut Calls, output: &mut Output) {
         if matches!(self, Self::Leaving) {

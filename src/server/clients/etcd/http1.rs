@@ -5,13 +5,13 @@
 //! parse every chunk alone. Only a message that is sent in pieces spans several chunks. A request
 //! may also turn the connection into a [`WebSocket`].
 
+use super::Transport;
 use super::websocket::{Handshake, WebSocket, write_close};
-use super::{Policy, Transport};
 use crate::clients::output::Output;
 use crate::net::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Refusal};
+use beachdb_etcd::{self as etcd, CallId, Calls, Codec, NodePort, Refusal, route};
 use bytes::{Buf, BytesMut};
 
 /// The most bytes of a request's head, of a chunk's size line, and of later requests that wait for
@@ -101,7 +101,7 @@ impl Http1 {
         &mut self,
         now: Nanos,
         calls: &mut Calls,
-        policy: &Policy<'_>,
+        node: &dyn NodePort,
     ) -> Result<bool, Refusal> {
         if let Some(websocket) = &mut self.websocket {
             let step = websocket.step(&mut self.input, (calls, self.call), &mut self.own);
@@ -117,7 +117,7 @@ impl Http1 {
                 self.reading = Reading::Head;
             }
             Reading::Done => return Ok(false),
-            Reading::Head => return self.take_head(now, calls, policy),
+            Reading::Head => return self.take_head(now, calls, node),
             Reading::Body(body) => {
                 let Some(part) = body.next(&self.input).map_err(|_| BAD_REQUEST)? else {
                     return self.wait_for_input();
@@ -142,7 +142,7 @@ impl Http1 {
         &mut self,
         now: Nanos,
         calls: &mut Calls,
-        policy: &Policy<'_>,
+        node: &dyn NodePort,
     ) -> Result<bool, Refusal> {
         let mut fields = field_space();
         let mut head = Head::new(&mut fields);
@@ -152,8 +152,8 @@ impl Http1 {
         let body = head.body(Syntax::Lenient).map_err(|_| BAD_REQUEST)?;
         let handshake = Handshake::of(&head);
         let opening = match &handshake {
-            Some(handshake) => policy.route(handshake)?,
-            None => policy.route(&head)?,
+            Some(handshake) => route(handshake, node)?,
+            None => route(&head, node)?,
         };
         if opening.codec == Codec::Grpc {
             return Err(NEEDS_HTTP2);
@@ -200,12 +200,12 @@ impl Transport for Http1 {
         self.input.extend_from_slice(bytes);
     }
 
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, policy: &Policy<'_>) {
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, node: &dyn NodePort) {
         if std::mem::take(&mut self.waits_for_room) {
             calls.has_room(self.call);
         }
         while !self.is_stuck && !self.is_finished() {
-            match self.step(now, calls, policy) {
+            match self.step(now, calls, node) {
                 Ok(has_moved) => self.is_stuck = !has_moved,
                 Err(Refusal { status, body }) => {
                     // The start of the next request cannot be found after an error.

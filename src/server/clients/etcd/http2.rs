@@ -10,15 +10,15 @@
 //! - Resets never close a connection. `h2` reads [`RATION_BYTES`] at a time, which bounds the reset
 //!   streams that it keeps.
 
+use super::Transport;
 use super::authority::AuthorityFilter;
 use super::frames::ResetCounter;
 use super::peer::Peer;
-use super::response_memory::{Counted, SharedValues};
-use super::{Policy, Transport};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::{CONNECTION_OUTPUT_SOFT_BYTES, SMALL_READ_BYTES};
 use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Status};
+use beachdb_etcd::{Counted, NodePort, SharedValues, route};
 use bytes::{Buf, BytesMut};
 use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
@@ -449,17 +449,14 @@ impl Http2 {
         request: http::Request<RecvStream>,
         reply: SendResponse<Counted>,
         calls: &mut Calls,
-        policy: &Policy<'_>,
+        node: &dyn NodePort,
     ) {
         self.accepted_bytes -= head_bytes(&request);
         let (parts, request) = request.into_parts();
-        let routed = policy.route(&RequestHead::new(&parts));
+        let routed = route(&RequestHead::new(&parts), node);
         let content_type = routed.as_ref().map_or("text/plain", Opening::content_type);
         let (id, codec) = match routed {
             Ok(opening @ Opening { codec, .. }) => {
-                if let Some(all) = policy.deflections {
-                    calls.share_deflections(all);
-                }
                 let opening = if self.peer.is_go() { opening } else { opening.of_unknown_peer() };
                 (calls.open(self.accepted_at, opening), Some(codec))
             }
@@ -475,12 +472,9 @@ impl Http2 {
             blocked: VecDeque::new(),
             written: 0,
             end: None,
-            shared: policy.shared_values.filter(|_| parts.uri.path().ends_with("/Watch")).cloned(),
+            shared: parts.uri.path().ends_with("/Watch").then(|| Rc::clone(&node.api().values)),
             is_list: parts.uri.path().ends_with("/RangeStream"),
         };
-        if let Some(shared) = &stream.shared {
-            calls.share_events(Rc::clone(&shared.events));
-        }
         self.streams.insert(id, Box::new(stream));
         self.advance(id, calls, |stream, calls| stream.read(id, calls));
     }
@@ -516,7 +510,7 @@ impl Transport for Http2 {
         filter.filter(bytes, input);
     }
 
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, policy: &Policy<'_>) {
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, node: &dyn NodePort) {
         if self.accepted.is_empty() || self.has_fresh_input {
             self.accepted_at = now;
         }
@@ -528,7 +522,7 @@ impl Transport for Http2 {
         }
         for _ in 0..CALLS_PER_ROUND {
             let Some((request, reply)) = self.accepted.pop_front() else { break };
-            self.open(request, reply, calls, policy);
+            self.open(request, reply, calls, node);
         }
         let woken = std::mem::take(&mut *self.woken.streams());
         for id in woken {

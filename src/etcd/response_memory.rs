@@ -3,8 +3,7 @@
 //! Each connection counts its whole responses. One event may be in the responses of thousands of
 //! watchers, so the node's total omits the [`SharedValues`] that were counted more than once.
 
-use beachdb_etcd::EncodedEvents;
-use beachdb_etcd::Rope;
+use crate::Rope;
 use bytes::{Buf, Bytes};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,8 +16,6 @@ const MESSAGE_BYTES: usize = 192;
 /// The values in the unwritten events of all connections.
 #[derive(Debug, Default)]
 pub struct SharedValues {
-    /// The event lists of this turn. Responses share their encodings, just as they share values.
-    pub(crate) events: Rc<EncodedEvents>,
     /// The number of uses of each address and length. Each use keeps its value allocated.
     uses: RefCell<BTreeMap<(usize, usize), usize>>,
     repeated_bytes: Cell<usize>,
@@ -54,7 +51,7 @@ impl SharedValues {
 
 /// Bytes of a response. The whole response is counted until `h2` has written or dropped all parts.
 #[derive(Debug, Default)]
-pub(super) struct Counted(Rope, Option<Rc<Charge>>);
+pub struct Counted(Rope, Option<Rc<Charge>>);
 
 /// A share of the memory of a connection's responses.
 #[derive(Debug)]
@@ -82,6 +79,7 @@ impl Counted {
         self.1.as_ref().map_or(0, |charge| charge.bytes)
     }
 
+    /// Removes and returns the first `len` bytes.
     pub fn split_to(&mut self, len: usize) -> Self {
         Self(self.0.split_to(len), self.1.clone())
     }

@@ -1,4 +1,4 @@
-//! [`Returning`]: holds the connections of gRPC clients that return to a node that does not serve.
+//! [`Reconnects`]: holds the connections of gRPC clients that return to a node that does not serve.
 //!
 //! gRPC waits longer after each refused connection, up to two minutes. A client with only this
 //! node would therefore stay away long after the node has recovered. But a client that takes its
@@ -26,14 +26,14 @@ const ROUND_NS: u64 = 10_000_000_000;
 
 /// The state of one round. It is bounded by the connections that the loop accepts in this time.
 #[derive(Default)]
-pub(super) struct Returning {
+pub(super) struct Reconnects {
     /// The times of the refusals after which no client has returned.
     refusals: BTreeMap<IpAddr, VecDeque<Nanos>>,
     held: Vec<ClientKey>,
     ends_at: Option<Nanos>,
 }
 
-impl Returning {
+impl Reconnects {
     pub const fn next_wakeup(&self) -> Option<Nanos> {
         self.ends_at
     }
@@ -77,10 +77,10 @@ mod tests {
 
     #[test]
     fn only_a_client_that_returns_is_held() {
-        let mut returning = Returning::default();
+        let mut reconnects = Reconnects::default();
         let mut connect = |(ms, host)| {
             let address = IpAddr::from([192, 0, 2, host]);
-            returning.holds(Nanos::from_millis(ms), ClientKey::default(), address)
+            reconnects.holds(Nanos::from_millis(ms), ClientKey::default(), address)
         };
         assert_eq!([(0, 1), (5, 1), (1_000, 2)].map(&mut connect), [false; 3]);
         assert_eq!([(1_000, 1), (1_005, 1), (2_000, 1)].map(&mut connect), [true, true, false]);
