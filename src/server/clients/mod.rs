@@ -1,5 +1,6 @@
 //! Client connections: their protocols, their logins, and the records of their requests.
 
+pub mod address_queues;
 pub mod caller;
 pub mod client;
 pub mod connection;

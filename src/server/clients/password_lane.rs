@@ -6,13 +6,12 @@
 //! - A hash begins only if its request can still end in time. Under overload, the oldest request is
 //!   always about to expire, so it is not enough to drop the expired ones.
 
+use crate::clients::address_queues::AddressQueues;
 use crate::clients::login_delays::WaitingLogin;
 use argon2::{Algorithm, Argon2, Params, Version};
 use beachdb_base::Nanos;
 use beachdb_base::access::SlowSalt;
-use beachdb_env::{Completion, JobId, Jobs, Lane};
 use beachdb_node::Origin;
-use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
 /// These parameters are part of the format of a slow verifier.
@@ -42,7 +41,7 @@ impl Waiter {
         }
     }
 
-    fn password(&self) -> &[u8] {
+    pub fn password(&self) -> &[u8] {
         match self {
             Self::Login(login) => &login.token,
             Self::Call { password, .. } => password,
@@ -76,12 +75,9 @@ impl Queued {
 /// The passwords that wait for their hash.
 #[derive(Default)]
 pub(crate) struct PasswordLane {
-    /// No queue is empty.
-    queues: BTreeMap<IpAddr, VecDeque<Queued>>,
-    /// The addresses of `queues`, in the order of their turns.
-    turns: VecDeque<IpAddr>,
+    queues: AddressQueues<Queued>,
     waiting: usize,
-    running: Option<(JobId, Waiter)>,
+    is_hashing: bool,
     last_hash_ns: u64,
 }
 
@@ -89,88 +85,56 @@ impl PasswordLane {
     /// Whether a further password from this address must be refused. An address that has none
     /// waiting is never refused, so the connection limit bounds those.
     pub fn is_full(&self, address: IpAddr) -> bool {
-        let is_full =
-            |own: &VecDeque<_>| own.len() >= MAX_PER_ADDRESS || self.waiting >= MAX_WAITING;
-        self.queues.get(&address).is_some_and(is_full)
+        let own = self.queues.len_of(address);
+        own >= MAX_PER_ADDRESS || own > 0 && self.waiting >= MAX_WAITING
     }
 
     pub fn push(&mut self, now: Nanos, address: IpAddr, waiter: Waiter, salt: SlowSalt) {
-        let queue = self.queues.entry(address).or_default();
-        self.turns.extend(queue.is_empty().then_some(address));
-        queue.push_back(Queued { waiter, salt, since: now });
+        self.queues.push(address, Queued { waiter, salt, since: now });
         self.waiting += 1;
     }
 
-    fn pop(&mut self) -> Option<Queued> {
-        let address = self.turns.pop_front()?;
-        let queue = self.queues.get_mut(&address)?;
-        let next = queue.pop_front();
-        if queue.is_empty() {
-            self.queues.remove(&address);
-        } else {
-            self.turns.push_back(address);
-        }
-        self.waiting -= 1;
-        next
+    /// Whether a password waits, and no hash is running.
+    pub const fn can_begin(&self) -> bool {
+        !self.is_hashing && self.waiting > 0
     }
 
-    /// Starts the next hash unless one is running. It drops the passwords of closed connections,
-    /// and returns the requests that cannot end in time. The caller refuses these.
-    pub fn start(
-        &mut self,
-        now: Nanos,
-        jobs: &dyn Jobs,
-        is_open: impl Fn(u64) -> bool,
-    ) -> Vec<Origin> {
-        if self.running.is_some() || self.waiting == 0 {
-            return Vec::new();
-        }
-        let mut late = self.take_late(now);
-        late.retain(|origin| is_open(origin.conn));
-
-        while let Some(Queued { waiter, salt, .. }) = self.pop() {
-            if is_open(waiter.origin().conn) {
-                let password = waiter.password().to_vec();
-                let job =
-                    jobs.submit(Lane::Names, Box::new(move || Box::new(stretch(&password, salt))));
-                self.running = Some((job, waiter));
-                break;
-            }
-        }
-        late
-    }
-
-    /// Removes the late passwords from all queues. This costs much less than one hash.
-    fn take_late(&mut self, now: Nanos) -> Vec<Origin> {
+    /// Removes the requests that cannot end in time. This costs much less than one hash.
+    pub fn take_late(&mut self, now: Nanos) -> Vec<Origin> {
         let needed_ns = 2 * self.last_hash_ns + COMMIT_NS;
         let mut late = Vec::new();
-        for queue in self.queues.values_mut() {
-            queue.retain(|queued| {
-                let is_late = queued.is_late(now, needed_ns);
-                if is_late {
-                    late.push(queued.waiter.origin());
-                }
-                !is_late
-            });
-        }
-
-        self.queues.retain(|_, queue| !queue.is_empty());
-        self.turns.retain(|address| self.queues.contains_key(address));
+        self.queues.retain(|queued| {
+            let is_late = queued.is_late(now, needed_ns);
+            if is_late {
+                late.push(queued.waiter.origin());
+            }
+            !is_late
+        });
         self.waiting -= late.len();
         late
     }
 
-    /// Returns a finished hash with its waiter, or else the completion of another owner's job.
-    pub fn job_done(&mut self, done: Completion) -> Result<(Waiter, Vec<u8>), Completion> {
-        let Some((_, waiter)) = self.running.take_if(|(job, _)| *job == done.id) else {
-            return Err(done);
-        };
-        self.last_hash_ns = done.finished_at.since(done.submitted_at);
-        Ok((waiter, *done.output.downcast().expect("a hash")))
+    /// Takes the next password that a job is to hash. It drops those of closed connections.
+    pub fn begin(&mut self, is_open: impl Fn(u64) -> bool) -> Option<(Waiter, SlowSalt)> {
+        while let Some(Queued { waiter, salt, .. }) = self.queues.pop() {
+            self.waiting -= 1;
+            if is_open(waiter.origin().conn) {
+                self.is_hashing = true;
+                return Some((waiter, salt));
+            }
+        }
+        None
+    }
+
+    /// That job has ended after `ns` nanoseconds.
+    pub const fn finish(&mut self, ns: u64) {
+        self.is_hashing = false;
+        self.last_hash_ns = ns;
     }
 }
 
-fn stretch(password: &[u8], salt: SlowSalt) -> Vec<u8> {
+/// The slow hash of a password. Blocks.
+pub(crate) fn stretch(password: &[u8], salt: SlowSalt) -> Vec<u8> {
     match salt {
         SlowSalt::Argon2(salt) => {
             let params =
@@ -229,7 +193,7 @@ mod tests {
         assert!(lane.is_full(busy) && !lane.is_full(quiet));
         lane.push(Nanos::ZERO, quiet, call(2, Nanos::MAX), SlowSalt::new(0));
         let order: Vec<u64> =
-            std::iter::from_fn(|| Some(lane.pop()?.waiter.origin().conn)).collect();
+            std::iter::from_fn(|| Some(lane.begin(|_| true)?.0.origin().conn)).collect();
         assert_eq!((&order[..3], order.len()), (&[1, 2, 1][..], MAX_PER_ADDRESS + 1));
         assert!(lane.queues.is_empty());
     }
@@ -237,26 +201,26 @@ mod tests {
     #[test]
     fn overload_wastes_no_hash() {
         const SECOND: u64 = 1_000_000_000;
-        let (env, sim) = beachdb_env::sim::env(1);
+        let mut now = Nanos::ZERO;
         let mut lane = PasswordLane::default();
         let mut refused = 0;
 
         // Three logins arrive during each hash. One hash stalls for longer than any deadline.
         for round in 0..60 {
-            let now = env.clock.now();
             for host in 0..3 {
                 let login = call(round, now.plus(10 * SECOND));
                 lane.push(now, [127, 0, 0, host].into(), login, SlowSalt::Bcrypt(4, [7; 16]));
             }
-            refused += lane.start(now, &*env.jobs, |_| true).len();
+            assert!(lane.can_begin(), "round {round}");
+            refused += lane.take_late(now).len();
+            let (waiter, _) = lane.begin(|_| true).expect("a login has time left");
+            assert!(!lane.can_begin(), "round {round}");
 
             let stalls = round == 30;
-            sim.clock.advance(if stalls { 60 * SECOND } else { SECOND });
-            assert_eq!(sim.jobs.run_all(), 1, "round {round}");
-            let mut done = Vec::new();
-            env.jobs.poll(&mut done);
-            let (waiter, _) = lane.job_done(done.remove(0)).ok().expect("its own job");
-            assert!(stalls || env.clock.now().plus(COMMIT_NS) < waiter.deadline(), "round {round}");
+            let hash_ns = if stalls { 60 * SECOND } else { SECOND };
+            now = now.plus(hash_ns);
+            lane.finish(hash_ns);
+            assert!(stalls || now.plus(COMMIT_NS) < waiter.deadline(), "round {round}");
         }
         assert_eq!(refused + lane.waiting, 120);
     }

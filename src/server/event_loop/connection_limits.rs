@@ -8,7 +8,7 @@
 //! | 3/4 of its memory | their share | A new one must replace another |
 //! | 7/8 of its memory | twice their share | The loop closes enough of them to free one share |
 //!
-//! The *share* is [`connection_bytes`](super::reloading::Limits::connection_bytes).
+//! The *share* is [`connection_bytes`](super::limits::Limits::connection_bytes).
 //! The memory of connections includes the [queues](super::queue_limits) of their sockets, if the
 //! cgroup is charged for them.
 //!

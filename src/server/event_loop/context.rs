@@ -1,8 +1,7 @@
 //! [`Context`]: the state with which every part of the loop works.
 
+use super::limits::Limits;
 use super::memory_gauge::MemoryGauge;
-use super::reloading::Limits;
-use super::scratch_jobs::ScratchJobs;
 use super::service::Service;
 use crate::clients::login_clock::LoginClock;
 use crate::clients::request_records::RequestRecords;
@@ -75,7 +74,6 @@ pub struct Context {
     pub etcd: Rc<Api>,
     pub records: RequestRecords,
     pub login_clock: LoginClock,
-    pub(super) scratch_jobs: ScratchJobs,
     pub(super) memory_gauge: MemoryGauge,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
@@ -111,7 +109,6 @@ impl Context {
             system,
             clock: env.clock,
             disk: env.disk,
-            scratch_jobs: ScratchJobs::default(),
             jobs: env.jobs,
             service,
             effects: Vec::new(),

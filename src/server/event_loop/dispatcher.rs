@@ -3,7 +3,7 @@
 use super::admin::ClientAdmin;
 use super::context::Context;
 use super::reconnects::Reconnects;
-use super::recording::Recording;
+use super::recording::Recorder;
 use crate::clients::client::ClientKey;
 use crate::clients::host::{Host, LoginStep, Receipt};
 use crate::clients::login_delays::LoginDelays;
@@ -27,7 +27,7 @@ use std::rc::Rc;
 pub(super) struct Dispatcher<'a> {
     pub cx: &'a mut Context,
     pub admin: &'a mut ClientAdmin,
-    pub recording: &'a mut Recording,
+    pub recorder: &'a mut Recorder,
     pub login_delays: &'a mut LoginDelays,
     pub passwords: &'a mut PasswordLane,
     pub reconnects: &'a mut Reconnects,
@@ -97,8 +97,8 @@ impl Dispatcher<'_> {
         path.until(Stage::Parse, self.at);
         let response = match (self.cx.service.node_mut().authorize(self.conn, command), request) {
             (Err(denied), _) => Response::Error(denied.error),
-            (_, Operation::Trace(TraceRequest::Events)) => self.recording.events(),
-            (_, Operation::Trace(TraceRequest::Slow)) => self.recording.slow_log(self.cx, self.at),
+            (_, Operation::Trace(TraceRequest::Events)) => self.recorder.events(),
+            (_, Operation::Trace(TraceRequest::Slow)) => self.recorder.slow_log(self.cx, self.at),
             (_, Operation::Trace(TraceRequest::Request(id))) => {
                 Response::Trace(self.cx.records.request(self.at, self.conn, *id).into())
             }

@@ -14,12 +14,13 @@
 
 use super::client_table::Clients;
 use super::context::Context;
+use crate::clients::address_queues::AddressQueues;
 use crate::clients::client::{Client, ClientKey};
 use crate::observation::counters::CloseReason;
 use crate::observation::limit_hits::Limit;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 
 /// A step with a signature takes a few milliseconds at most.
@@ -34,10 +35,8 @@ const LOOK_AGAIN: u64 = 100_000_000;
 /// The queues may hold the keys of connections that were closed in the meantime.
 #[derive(Default)]
 pub(super) struct Handshakes {
-    /// The connections that wait for their first step. No queue is empty.
-    queues: BTreeMap<IpAddr, VecDeque<ClientKey>>,
-    /// The addresses of `queues`, in the order of their turns.
-    turns: VecDeque<IpAddr>,
+    /// The connections that wait for their first step.
+    queues: AddressQueues<ClientKey>,
     /// The admitted connections, the oldest first. Some have finished their handshake since.
     running: VecDeque<ClientKey>,
     /// Those of them that wait for a further step.
@@ -52,28 +51,10 @@ impl Handshakes {
     /// Queues a connection whose next message has arrived.
     pub fn push(&mut self, key: ClientKey, client: &Client) {
         if client.socket.awaits_admission() {
-            self.push_new(client.caller.address.ip(), key);
+            self.queues.push(client.caller.address.ip(), key);
         } else {
             self.continuing.push_back(key);
         }
-    }
-
-    fn push_new(&mut self, address: IpAddr, key: ClientKey) {
-        let queue = self.queues.entry(address).or_default();
-        self.turns.extend(queue.is_empty().then_some(address));
-        queue.push_back(key);
-    }
-
-    fn pop(&mut self) -> Option<ClientKey> {
-        let address = self.turns.pop_front()?;
-        let queue = self.queues.get_mut(&address)?;
-        let next = queue.pop_front();
-        if queue.is_empty() {
-            self.queues.remove(&address);
-        } else {
-            self.turns.push_back(address);
-        }
-        next
     }
 
     /// Closes the newest connection in the longest queue, unless the queue of `address` would then
@@ -86,8 +67,8 @@ impl Handshakes {
         address: IpAddr,
         limit: Limit,
     ) -> bool {
-        let own = self.queues.get(&address).map_or(0, VecDeque::len);
-        let Some(longest) = self.queues.values_mut().max_by_key(|queue| queue.len()) else {
+        let own = self.queues.len_of(address);
+        let Some(longest) = self.queues.longest() else {
             return false;
         };
         while longest.len() > own + 1
@@ -115,7 +96,7 @@ impl Handshakes {
         if !self.continuing.is_empty() {
             return Some(cx.now);
         }
-        if self.turns.is_empty() {
+        if self.queues.is_empty() {
             return None;
         }
         let has_room = !cx.settings.tls.is_full() || self.stalled(cx.now, clients).is_some();
@@ -143,8 +124,8 @@ impl Handshakes {
 
     /// Gives a place to the next new client, if there is one of each.
     fn admit(&mut self, cx: &mut Context, clients: &mut Clients) -> Option<ClientKey> {
-        while !self.turns.is_empty() && self.finds_place(cx, clients) {
-            let key = self.pop()?;
+        while !self.queues.is_empty() && self.finds_place(cx, clients) {
+            let key = self.queues.pop()?;
             let Some(client) = clients.get_mut(key) else { continue };
 
             // The client has given up, so the work would be lost.
@@ -205,9 +186,9 @@ mod tests {
         let key = |slot: u64| ClientKey::of(1 << 32 | slot);
         let mut handshakes = Handshakes::default();
         for (host, slot) in [(1, 1), (1, 2), (1, 3), (2, 4)] {
-            handshakes.push_new(IpAddr::from([192, 0, 2, host]), key(slot));
+            handshakes.queues.push(IpAddr::from([192, 0, 2, host]), key(slot));
         }
-        let order: Vec<ClientKey> = std::iter::from_fn(|| handshakes.pop()).collect();
+        let order: Vec<ClientKey> = std::iter::from_fn(|| handshakes.queues.pop()).collect();
         assert_eq!(order, [1, 4, 2, 3].map(key));
     }
 }

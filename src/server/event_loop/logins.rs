@@ -4,16 +4,17 @@
 use super::EventLoop;
 use super::context::Context;
 use super::dispatcher::Dispatcher;
+use super::jobs::{self, JobResult};
 use super::serving::Input;
 use crate::clients::client::ClientKey;
 use crate::clients::host::LoginStep;
 use crate::clients::login_delays::{DELAY_NS, WaitingLogin};
-use crate::clients::password_lane::Waiter;
+use crate::clients::password_lane::{Waiter, stretch};
 use crate::clients::refused_clients::Cause;
 use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_env::Completion;
+use beachdb_env::Lane;
 use beachdb_node::Origin;
 use beachdb_proto::Command;
 use beachdb_proto::peer::ReportFrame;
@@ -93,16 +94,24 @@ impl Dispatcher<'_> {
 }
 
 impl EventLoop {
+    /// Starts the next slow hash, unless one is running.
     pub(super) fn start_stretch(&mut self) {
+        if !self.passwords.can_begin() {
+            return;
+        }
+
+        let now = self.cx.now;
         let is_open = |conn| self.clients.get(ClientKey::of(conn)).is_some();
-        for origin in self.passwords.start(self.cx.now, &*self.cx.jobs, is_open) {
+        for origin in self.passwords.take_late(now).into_iter().filter(|it| is_open(it.conn)) {
             let error = ErrorReply::new(ErrorCode::DeadlineExceeded, Effect::None, HASH_TOO_LATE);
-            self.cx.reply(
-                origin,
-                Opcode::Auth,
-                Response::Error(error),
-                Breakdown::begun(self.cx.now, 0),
-            );
+            self.cx.reply(origin, Opcode::Auth, Response::Error(error), Breakdown::begun(now, 0));
+        }
+
+        if let Some((waiter, salt)) = self.passwords.begin(is_open) {
+            jobs::submit(&*self.cx.jobs, Lane::Names, move || {
+                let hash = stretch(waiter.password(), salt);
+                JobResult::PasswordHash(waiter, hash)
+            });
         }
     }
 
@@ -123,21 +132,20 @@ impl EventLoop {
         }
     }
 
-    /// Takes the completion of a slow hash, and returns any other one.
-    pub(super) fn stretched(&mut self, now: Nanos, done: Completion) -> Result<(), Completion> {
-        match self.passwords.job_done(done)? {
-            (Waiter::Login(mut login), hash) => {
+    /// Continues the request that has waited for this slow hash.
+    pub(super) fn use_hash(&mut self, waiter: Waiter, hash: Vec<u8>) {
+        match waiter {
+            Waiter::Login(mut login) => {
                 login.token = hash;
                 login.is_stretched = true;
                 self.serve(self.cx.clock.now(), ClientKey::of(login.conn), Input::Login(login));
             }
-            (Waiter::Call { origin, .. }, hash) => {
+            Waiter::Call { origin, .. } => {
                 let seq = SequenceNumber::ZERO;
                 let response = Response::Value { seq, applied: seq, value: hash.into() };
-                self.cx.reply(origin, Opcode::Auth, response, Breakdown::begun(now, 0));
+                self.cx.reply(origin, Opcode::Auth, response, Breakdown::begun(self.cx.now, 0));
             }
         }
-        Ok(())
     }
 
     pub(super) fn check_due_logins(&mut self, now: Nanos) {

@@ -46,6 +46,8 @@ mod dispatcher;
 mod draining;
 mod founding;
 mod handshakes;
+mod jobs;
+mod limits;
 mod logins;
 mod membership;
 mod memory_gauge;
@@ -66,10 +68,10 @@ mod sweep;
 mod website;
 
 pub use context::{Context, LoopConfig};
+pub use limits::Limits;
 pub use neighbors::RegionHandle;
 pub use ports::Ports;
 pub use queue_limits::first_queue_bytes;
-pub use reloading::Limits;
 pub use service::{Node, Service};
 
 use crate::ServerError;
@@ -81,7 +83,7 @@ use crate::daemon::system::SIGNAL_TOKEN;
 use crate::net::listeners::Listeners;
 use crate::observation::http::HttpPort;
 use crate::observation::limit_hits::Limit;
-use crate::observation::recorder::{Dumper, Recorder};
+use crate::observation::recorder::Dumper;
 use crate::peers::{Happened, Peers};
 use crate::settings::reload::Reloader;
 use accepting::Acceptor;
@@ -102,10 +104,11 @@ use client_table::Clients;
 use connection_limits::ConnectionLimits;
 use draining::Stopping;
 use handshakes::Handshakes;
+use jobs::JobResult;
 use membership::Leaving;
 use readiness::Readiness;
 use reconnects::Reconnects;
-use recording::Recording;
+use recording::Recorder;
 use request_limits::RequestLimits;
 use signal_hook::consts::{SIGHUP, SIGUSR1};
 use std::io::{self, IsTerminal};
@@ -158,7 +161,7 @@ pub struct EventLoop {
     connection_limits: ConnectionLimits,
     admin: ClientAdmin,
     website: Website,
-    recording: Recording,
+    recorder: Recorder,
     readiness: Readiness,
     leaving: Leaving,
     reconnects: Reconnects,
@@ -207,7 +210,7 @@ impl EventLoop {
             connection_limits: ConnectionLimits::default(),
             admin: ClientAdmin::default(),
             website: Website::new(http),
-            recording: Recording::new(Recorder::new(dumper, cx.limits.p99_bound)),
+            recorder: Recorder::new(dumper),
             leaving: Leaving::default(),
             reconnects: Reconnects::default(),
             stopping: Stopping::default(),
@@ -250,7 +253,7 @@ impl EventLoop {
         let mut ports = Ports {
             listener: self.acceptor.into_listeners(),
             peer: self.cx.peers.into_listener(),
-            http: self.website.into_port().map(HttpPort::into_listeners).unwrap_or_default(),
+            http: self.website.http.map(HttpPort::into_listeners).unwrap_or_default(),
         };
 
         // The next loop has a new clock, so a pause must not outlast this one.
@@ -286,7 +289,7 @@ impl EventLoop {
         self.events = events;
 
         let ended_at = self.cx.clock.now();
-        self.recording.record_turn(&mut self.cx, ended_at, ended_at.since(now));
+        self.recorder.record_turn(&mut self.cx, ended_at, ended_at.since(now));
         self.last_turn = (now, ended_at);
         self.due = self.next_wakeup(ended_at);
         Ok(())
@@ -367,10 +370,10 @@ impl EventLoop {
         self.request_limits.end_turn(now, &self.clients);
         self.sweep();
         reply_limits::report(&mut self.cx, &self.clients);
-        self.recording.end_turn(&mut self.cx);
+        self.recorder.end_turn(&mut self.cx);
         self.ask_for_clocks();
         self.website.serve_viewers(&mut self.cx);
-        self.cx.settings.tls.poll_files(now, &*self.cx.jobs);
+        reloading::poll_certificates(&mut self.cx);
         self.exchange_regions()?;
         self.readiness.announce(&mut self.cx, self.stopping.is_asked());
 
@@ -446,7 +449,7 @@ impl EventLoop {
             self.readiness.next_wakeup(),
             self.leaving.next_wakeup(),
             self.reconnects.next_wakeup(),
-            self.website.next_wakeup(),
+            self.website.rounds.next_wakeup(self.website.has_viewers()),
             self.cx.settings.tls.next_poll(),
             self.stopping.next_wakeup(now, self.cx.limits.drain_timeout),
         ];
@@ -461,7 +464,9 @@ impl EventLoop {
             WAKE_TOKEN => {}
             LISTEN => self.acceptor.on_event(),
             SIGNAL_TOKEN => self.handle_signals()?,
-            _ if self.website.port().is_some_and(|http| http.owns(token)) => self.serve_http(token),
+            _ if self.website.http.as_ref().is_some_and(|http| http.owns(token)) => {
+                self.serve_http(token)
+            }
             _ if Peers::owns(token) => self.cx.peers.on_event(self.cx.now, event),
             _ => self.clients.on_event(self.cx.now, event),
         }
@@ -473,7 +478,7 @@ impl EventLoop {
     fn handle_signals(&mut self) -> Result<(), ServerError> {
         let signals = self.cx.system.take_signals();
         if signals.contains(&SIGUSR1) {
-            self.recording.recorder.write(&*self.cx.jobs, DumpReason::Signal);
+            self.recorder.write(&*self.cx.jobs, DumpReason::Signal);
         }
 
         // A terminal sends SIGHUP when it closes. The daemon then stops, because its keyboard can
@@ -510,7 +515,7 @@ impl EventLoop {
         if let Some(region) = &mut self.region
             && region.exchange(&mut self.cx)?
         {
-            reloading::apply(&mut self.cx, &mut self.recording.recorder, region.count());
+            reloading::apply(&mut self.cx, region.count());
         }
         Ok(())
     }
@@ -580,7 +585,7 @@ impl EventLoop {
     }
 
     fn has_more_http(&self) -> bool {
-        self.website.port().is_some_and(HttpPort::has_more)
+        self.website.http.as_ref().is_some_and(HttpPort::has_more)
     }
 
     fn serve_http(&mut self, token: usize) {
@@ -603,27 +608,40 @@ impl EventLoop {
                 self.cx.counters.manifest_time.record(ns);
             }
 
-            // Each part returns `Err` with a job that is not its own. The node gets the rest.
-            let Err(done) = self.cx.peers.job_done(self.cx.now, done) else { continue };
-            let Err(done) = reloading::certified(&mut self.cx, done) else { continue };
-            let Err(done) = self.reloaded(done) else { continue };
-            let Err(done) = self.stretched(self.cx.now, done) else { continue };
-            let Err(done) = scratch_jobs::finish(&mut self.cx, done) else { continue };
-            let Err(done) = self.website.job_done(self.cx.now, done) else { continue };
-            let Err(done) = self.recording.recorder.job_done(done) else { continue };
-            self.cx.step(done_at, Event::JobDone(done));
+            match done.output.downcast::<JobResult>() {
+                Ok(result) => self.take_result(*result, done.finished_at.since(done.submitted_at)),
+                // The peers return a job that is not their own, so it belongs to the node.
+                Err(output) => {
+                    let done = Completion { output, ..done };
+                    if let Err(done) = self.cx.peers.job_done(self.cx.now, done) {
+                        self.cx.step(done_at, Event::JobDone(done));
+                    }
+                }
+            }
         }
         self.completions = completions;
     }
 
-    /// Applies the settings that a reload job has read. Returns any other job as `Err`.
-    fn reloaded(&mut self, done: Completion) -> Result<(), Completion> {
-        let regions = self.regions();
-        let Some(reloader) = &mut self.cx.settings.reloader else { return Err(done) };
-        if reloader.job_done(done, &*self.cx.jobs)? {
-            reloading::apply(&mut self.cx, &mut self.recording.recorder, regions);
+    /// Takes the result of one of the loop's jobs, which was submitted `ns` before it ended.
+    fn take_result(&mut self, result: JobResult, ns: u64) {
+        match result {
+            JobResult::Certificates(reading) => reloading::use_certificates(&mut self.cx, *reading),
+            JobResult::Settings(loaded) => {
+                if reloading::adopt_settings(&mut self.cx, *loaded) {
+                    let regions = self.regions();
+                    reloading::apply(&mut self.cx, regions);
+                }
+            }
+            JobResult::PasswordHash(waiter, hash) => {
+                self.passwords.finish(ns);
+                self.use_hash(waiter, hash);
+            }
+            JobResult::Scratch(origin, result) => scratch_jobs::reply(&mut self.cx, origin, result),
+            JobResult::PageFrame(composer, frame) => {
+                self.website.broadcast(self.cx.now, composer, &frame);
+            }
+            JobResult::Dump(written) => self.recorder.log_written(written),
         }
-        Ok(())
     }
 
     /// Carries out the node's effects, including those that result from closing connections
@@ -709,7 +727,7 @@ impl EventLoop {
 
         // Record the latency before the encoding consumes the reply.
         path.until(Stage::Respond, self.cx.responding_at);
-        self.recording.recorder.answered(opcode, path.total());
+        self.recorder.answered(opcode, path.total(), self.cx.limits.p99_bound);
         self.website.answered(&self.cx, opcode, &reply, &path);
         let mut record = RequestRecord::new(origin.request_id, opcode, &reply, path);
 
@@ -739,10 +757,11 @@ impl EventLoop {
             return;
         }
 
-        if self.website.port().is_some_and(HttpPort::stalled) {
+        if self.website.http.as_ref().is_some_and(HttpPort::stalled) {
             self.serve_http(HTTP);
         }
-        let http_needs_sweep = self.website.sweep(self.cx.now);
+        let http_needs_sweep =
+            self.website.http.as_mut().is_some_and(|http| http.sweep(self.cx.now));
         reply_limits::close_stalled(&mut self.cx, &mut self.clients);
         for key in self.clients.keys() {
             queue_limits::sweep(&self.cx, &mut self.clients, key);

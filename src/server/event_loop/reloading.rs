@@ -1,91 +1,64 @@
 //! Reloads the settings and the certificates after SIGHUP, and applies them.
 
 use super::context::Context;
-use crate::clients::connection::Timeouts;
-use crate::nanos;
-use crate::observation::recorder::Recorder;
+use super::jobs::{JobResult, submit};
+use super::limits::Limits;
+use crate::net::tls_config::{Reading, TlsConfig};
 use crate::settings::budget::Budget;
-use crate::settings::config::{Config, settings};
-use beachdb_base::limits::RequestMemory;
-use beachdb_env::Completion;
-use beachdb_env::net::Keepalive;
+use crate::settings::config::{Config, Problems};
+use crate::settings::reload::Reloader;
+use beachdb_env::{Jobs, Lane};
 use std::time::Duration;
-
-/// The settings of a loop that can change while it runs.
-pub struct Limits {
-    /// Most client connections.
-    pub max_connections: usize,
-    /// The memory that the whole process may use. `u64::MAX` if it is unknown.
-    pub process_bytes: u64,
-    /// The memory that connections may take even if the process is short of it.
-    pub connection_bytes: usize,
-    /// The memory limits of the client connections.
-    pub memory: RequestMemory,
-    /// The timeouts of client connections.
-    pub timeouts: Timeouts,
-    /// The probes of new client connections.
-    pub keepalive: Keepalive,
-    /// How long queued requests have after SIGTERM, in nanoseconds.
-    pub drain_timeout: u64,
-    /// The threshold of the slow log, in nanoseconds. `u64::MAX` turns it off.
-    pub slow_log: u64,
-    /// The bound of the flight recorder for the 99th percentile of latency, in nanoseconds.
-    pub p99_bound: u64,
-    /// The number of sstables that may be open at the same time.
-    pub open_tables: usize,
-}
-
-impl Limits {
-    /// The share of one region. `descriptors` is the open-file limit of the process.
-    pub fn new(config: &Config, regions: usize, descriptors: u64) -> Self {
-        let budget = Budget::new(config, regions);
-        let max_connections = budget.connections(descriptors);
-        let process_bytes = config.sizes.process_limit().unwrap_or(u64::MAX);
-        Self {
-            max_connections,
-            process_bytes,
-            connection_bytes: budget.connection_bytes(process_bytes),
-            memory: budget.request_memory(),
-            timeouts: Timeouts {
-                idle: nanos(config.get(&settings::IDLE_TIMEOUT)),
-                frame: nanos(config.get(&settings::FRAME_TIMEOUT)),
-            },
-            keepalive: Keepalive {
-                interval: config.get(&settings::KEEPALIVE_INTERVAL),
-                timeout: config.get(&settings::KEEPALIVE_TIMEOUT),
-            },
-            drain_timeout: nanos(config.get(&settings::DRAIN_TIMEOUT)),
-            slow_log: nanos(config.get(&settings::SLOW_LOG)),
-            p99_bound: nanos(config.get(&settings::P99_BOUND)),
-            open_tables: budget.open_tables(descriptors, max_connections),
-        }
-    }
-}
 
 /// Starts the jobs that read the config file and the certificates.
 pub(super) fn begin(cx: &mut Context) {
-    if let Some(reloader) = &mut cx.settings.reloader {
-        reloader.begin(&*cx.jobs);
-    }
-    cx.settings.tls.read_again(&*cx.jobs);
+    read_settings(cx);
+    read_certificates(&mut cx.settings.tls, &*cx.jobs, true);
 }
 
-/// Takes the completion of reading certificates and uses them from now on; passes on any other.
-pub(super) fn certified(cx: &mut Context, done: Completion) -> Result<(), Completion> {
-    if let Some(read) = cx.settings.tls.job_done(done)? {
+/// Starts the job that compares the certificate files, if it is due.
+pub(super) fn poll_certificates(cx: &mut Context) {
+    if cx.settings.tls.take_due_poll(cx.now) {
+        read_certificates(&mut cx.settings.tls, &*cx.jobs, false);
+    }
+}
+
+fn read_certificates(tls: &mut TlsConfig, jobs: &dyn Jobs, is_requested: bool) {
+    if let Some(read) = tls.begin_read(is_requested) {
+        submit(jobs, Lane::Settings, || JobResult::Certificates(Box::new(read())));
+    }
+}
+
+fn read_settings(cx: &mut Context) {
+    if let Some(read) = cx.settings.reloader.as_mut().and_then(Reloader::begin_read) {
+        submit(&*cx.jobs, Lane::Settings, || JobResult::Settings(Box::new(read())));
+    }
+}
+
+/// Uses the certificates that a job has read, if they are valid.
+pub(super) fn use_certificates(cx: &mut Context, reading: Reading) {
+    if let Some(read) = cx.settings.tls.finish_read(reading) {
         read.warn_of_expiry(Duration::from_millis(cx.wall_ms()));
         cx.service.node_mut().set_certificates(read.expiry());
         cx.peers.set_tls(read.peer);
     }
-    Ok(())
+}
+
+/// Takes the settings that a job has read. Returns whether they have changed.
+pub(super) fn adopt_settings(cx: &mut Context, loaded: Result<Config, Problems>) -> bool {
+    let Some(reloader) = &mut cx.settings.reloader else { return false };
+    let has_changed = reloader.finish_read(loaded);
+    if reloader.take_repeat() {
+        read_settings(cx);
+    }
+    has_changed
 }
 
 /// Puts the settings in force, with the share of one of this many regions.
-pub(super) fn apply(cx: &mut Context, recorder: &mut Recorder, regions: usize) {
+pub(super) fn apply(cx: &mut Context, regions: usize) {
     let Some(reloader) = &cx.settings.reloader else { return };
     cx.limits = Limits::new(reloader.config(), regions, cx.system.descriptor_limit());
     cx.records.set_threshold(cx.limits.slow_log);
-    recorder.set_p99_bound(cx.limits.p99_bound);
 
     cx.service.node_mut().set_max_open_tables(cx.limits.open_tables);
     let budget = Budget::new(reloader.config(), regions);
@@ -94,4 +67,24 @@ pub(super) fn apply(cx: &mut Context, recorder: &mut Recorder, regions: usize) {
 
     // A shorter timeout may expire before the planned sweep.
     cx.sweep_by(cx.now);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::tls_config::{ClientPort, TlsFiles};
+    use beachdb_env::sim;
+    use beachdb_tls::Identity;
+
+    /// Certificates are read in their own lane, so a file system that hangs delays neither flushes
+    /// nor removals.
+    #[test]
+    fn certificates_that_cannot_be_read_for_now_keep_no_other_work_waiting() {
+        let (env, sim) = sim::env(1);
+        let identity = Identity { cert: "cert.pem".into(), key: "key.pem".into() };
+        let client = Some(ClientPort { identity, client_ca: None, client_crl: None });
+        let mut config = TlsConfig::new(TlsFiles { client, peer: None }, env.disk, None);
+        read_certificates(&mut config, &*env.jobs, true);
+        assert_eq!((env.jobs.outstanding(), sim.jobs.queued(Lane::Settings)), (1, 1));
+    }
 }

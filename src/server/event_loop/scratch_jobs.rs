@@ -1,26 +1,21 @@
-//! [`ScratchJobs`]: runs the work of etcd's calls on their temporary files.
+//! Runs the work of etcd's calls on their temporary files.
 //!
 //! Invariant: such a file never makes the node full. It leaves twice the reserve free, so that
 //! writes have room while it exists.
 
-use super::Context;
+use super::context::Context;
+use super::jobs::{self, JobResult};
 use beachdb_base::SequenceNumber;
 use beachdb_base::breakdown::Breakdown;
-use beachdb_env::{Completion, Disk, File, JobId, Lane, OpenMode};
+use beachdb_env::{Disk, File, Lane, OpenMode};
 use beachdb_etcd::{ScratchFile, ScratchJob};
-use beachdb_node::Action;
 use beachdb_node::Origin;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The name of a file from its creation to its removal, which follows at once.
 const NAME: &str = "scratch.tmp";
-
-/// The running jobs, and who waits for each.
-#[derive(Default)]
-pub(super) struct ScratchJobs(BTreeMap<JobId, Origin>);
 
 #[derive(Clone)]
 struct Place {
@@ -44,22 +39,18 @@ pub(super) fn submit(cx: &mut Context, origin: Origin, job: ScratchJob) {
     };
 
     // The lane is ordered, so no two jobs use the name at the same time.
-    let id = cx.jobs.submit(Lane::Maintenance, Box::new(move || Box::new(job(&|| place.create()))));
-    cx.scratch_jobs.0.insert(id, origin);
+    let work = move || JobResult::Scratch(origin, job(&|| place.create()));
+    jobs::submit(&*cx.jobs, Lane::Maintenance, work);
 }
 
-/// Takes the completion of such a job, and returns any other one.
-pub(super) fn finish(cx: &mut Context, done: Completion) -> Result<(), Completion> {
-    let Some(origin) = cx.scratch_jobs.0.remove(&done.id) else { return Err(done) };
-    let result = done.output.downcast::<Result<Vec<u8>, String>>();
+/// Passes the result of such a job to its call.
+pub(super) fn reply(cx: &mut Context, origin: Origin, result: Result<Vec<u8>, String>) {
     let seq = SequenceNumber::ZERO;
-    let response = match *result.expect("the output of a scratch job") {
+    let response = match result {
         Ok(value) => Response::Value { seq, applied: seq, value: value.into() },
         Err(why) => Response::Error(ErrorReply::new(ErrorCode::ReadError, Effect::None, why)),
     };
-    let path = Breakdown::begun(cx.now, 0);
-    cx.effects.push(Action::Reply { origin, opcode: Opcode::Admin, reply: response.into(), path });
-    Ok(())
+    cx.reply(origin, Opcode::Admin, response, Breakdown::begun(cx.now, 0));
 }
 
 impl Place {

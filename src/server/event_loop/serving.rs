@@ -152,7 +152,7 @@ impl EventLoop {
         let mut dispatcher = Dispatcher {
             cx: &mut self.cx,
             admin: &mut self.admin,
-            recording: &mut self.recording,
+            recorder: &mut self.recorder,
             login_delays: &mut self.login_delays,
             passwords: &mut self.passwords,
             reconnects: &mut self.reconnects,

@@ -2,14 +2,15 @@
 //! for its report, and sends frames to the viewers of the live page.
 
 use super::context::Context;
+use super::jobs::{self, JobResult};
 use crate::observation::counters::Gauges;
 use crate::observation::http::{HttpPort, Pages};
 use crate::observation::rounds::Rounds;
 use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;
-use beachdb_env::Completion;
+use beachdb_env::Lane;
 use beachdb_etcd::Condition;
-use beachdb_page::live::{self, Received, Records};
+use beachdb_page::live::{self, Composer, Received, Records};
 use beachdb_page::roles::{Roles, Standing};
 use beachdb_page::traffic::Traffic;
 use beachdb_proto::ErrorReply;
@@ -25,27 +26,15 @@ const SLOW_REQUESTS: usize = 8;
 /// port is off.
 #[derive(Default)]
 pub(super) struct Website {
-    http: Option<HttpPort>,
+    pub http: Option<HttpPort>,
     traffic: Traffic,
     roles: Roles,
-    rounds: Rounds,
+    pub rounds: Rounds,
 }
 
 impl Website {
     pub fn new(http: Option<HttpPort>) -> Self {
         Self { http, ..Self::default() }
-    }
-
-    pub const fn port(&self) -> Option<&HttpPort> {
-        self.http.as_ref()
-    }
-
-    pub fn into_port(self) -> Option<HttpPort> {
-        self.http
-    }
-
-    pub fn next_wakeup(&self) -> Option<Nanos> {
-        self.rounds.next_wakeup(self.has_viewers())
     }
 
     /// Serves the listener or the connection that has this token.
@@ -54,11 +43,6 @@ impl Website {
         cx.update_links();
         http.on_event(token, cx.now, &cx.settings.tls, &View { cx, gauges, is_draining });
         cx.plan_sweep();
-    }
-
-    /// Closes the connections that have timed out. Returns whether another sweep is needed.
-    pub fn sweep(&mut self, now: Nanos) -> bool {
-        self.http.as_mut().is_some_and(|http| http.sweep(now))
     }
 
     /// Counts a reply for the live page.
@@ -74,7 +58,7 @@ impl Website {
         self.traffic.answered(cx.now, (opcode, response), path, || cx.service.node().last_seq());
     }
 
-    fn has_viewers(&self) -> bool {
+    pub fn has_viewers(&self) -> bool {
         self.http.as_ref().is_some_and(HttpPort::has_viewers)
     }
 
@@ -86,7 +70,13 @@ impl Website {
         if begins_round || cx.peers.has_reports() {
             self.exchange_reports(cx, begins_round);
         }
-        self.rounds.compose(cx.now, &*cx.jobs);
+        if let Some(compose) = self.rounds.compose(cx.now) {
+            // Other lanes may hang with a disk or a resolver, and then the page is needed most.
+            jobs::submit(&*cx.jobs, Lane::Settings, || {
+                let (composer, frame) = compose();
+                JobResult::PageFrame(composer, frame)
+            });
+        }
     }
 
     fn exchange_reports(&mut self, cx: &mut Context, begins_round: bool) {
@@ -123,13 +113,12 @@ impl Website {
         cx.peers.flush(cx.now);
     }
 
-    /// Sends a composed frame to the viewers. Returns the completion of any other job.
-    pub fn job_done(&mut self, now: Nanos, done: Completion) -> Result<(), Completion> {
-        let frame = self.rounds.job_done(done)?;
+    /// Sends a composed frame to the viewers.
+    pub fn broadcast(&mut self, now: Nanos, composer: Composer, frame: &str) {
+        self.rounds.finish(composer);
         if let Some(http) = &mut self.http {
             http.broadcast(now, &format!("data: {frame}\n\n").into());
         }
-        Ok(())
     }
 }
 

@@ -9,8 +9,8 @@
 
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
+use beachdb_env::Disk;
 use beachdb_env::os::wall_clock;
-use beachdb_env::{Completion, Disk, JobId, JobOutput, Jobs, Lane};
 use beachdb_node::CertificateExpiry;
 use beachdb_tls::{ClientTls, Clients, Identity, ServerTls, Session, TlsError, check_dates};
 use beachdb_tls::{NODE_NAME, Policy};
@@ -218,7 +218,7 @@ pub struct Place {
 }
 
 /// The result of a job that has read the files.
-struct Reading {
+pub(crate) struct Reading {
     fingerprint: u64,
     /// `None` if the job has only compared the files.
     certificates: Option<Result<Certificates, TlsError>>,
@@ -247,8 +247,8 @@ pub(crate) struct TlsConfig {
     places: Arc<()>,
     /// The certificates of the client port. `Peers` holds those of the peer port.
     client: Option<ServerTls>,
-    /// Jobs that read them, the latest last.
-    reading: Vec<JobId>,
+    /// The number of jobs that read them.
+    running_reads: usize,
     fingerprints: Fingerprints,
     poll_at: Option<Nanos>,
 }
@@ -276,7 +276,7 @@ impl TlsConfig {
             disk,
             places: Arc::default(),
             client,
-            reading: Vec::new(),
+            running_reads: 0,
             fingerprints: Fingerprints::default(),
             poll_at: None,
         }
@@ -291,17 +291,18 @@ impl TlsConfig {
         self
     }
 
-    /// When [`TlsConfig::poll_files`] has work. A file system that hangs gets only one job.
+    /// When the files are compared next. A file system that hangs gets only one job.
     pub(crate) fn next_poll(&self) -> Option<Nanos> {
-        self.poll_at.filter(|_| self.reading.is_empty())
+        self.poll_at.filter(|_| self.running_reads == 0)
     }
 
-    /// Starts the job that compares the files, if it is due.
-    pub(crate) fn poll_files(&mut self, now: Nanos, jobs: &dyn Jobs) {
-        if self.next_poll().is_some_and(|at| at <= now) {
+    /// Returns true once for each comparison that is due.
+    pub(crate) fn take_due_poll(&mut self, now: Nanos) -> bool {
+        let is_due = self.next_poll().is_some_and(|at| at <= now);
+        if is_due {
             self.poll_at = Some(now.plus(POLL_NS));
-            self.read(jobs, false);
         }
+        is_due
     }
 
     /// Whether the limit on unfinished client handshakes is reached.
@@ -330,18 +331,21 @@ impl TlsConfig {
         self.client.clone()?.with_protocols(&["http/1.1"]).accept().ok()
     }
 
-    /// Starts a job that reads the files again, if there are any.
-    pub(crate) fn read_again(&mut self, jobs: &dyn Jobs) {
-        if self.files != TlsFiles::default() {
-            self.read(jobs, true);
+    /// The job that reads the files again, if there are any. Unless this `is_requested`, the job
+    /// loads only files that have changed.
+    pub(crate) fn begin_read(
+        &mut self,
+        is_requested: bool,
+    ) -> Option<impl FnOnce() -> Reading + use<>> {
+        if self.files == TlsFiles::default() {
+            return None;
         }
-    }
 
-    fn read(&mut self, jobs: &dyn Jobs, is_requested: bool) {
+        self.running_reads += 1;
         let (files, options) = (self.files.clone(), self.options.clone());
         let disk = Arc::clone(&self.disk);
         let Fingerprints { loaded, seen, .. } = self.fingerprints;
-        let job = Box::new(move || -> JobOutput {
+        Some(move || {
             let fingerprint = files.fingerprint(&*disk, &options);
             let is_due = is_requested || fingerprint != loaded && fingerprint == seen;
             let certificates = is_due.then(|| {
@@ -350,37 +354,31 @@ impl TlsConfig {
                     .and(options.check_dates(&*disk))
                     .and_then(|()| files.load(&*disk, &options))
             });
-            Box::new(Reading { fingerprint, certificates, is_requested })
-        });
-        self.reading.push(jobs.submit(Lane::Settings, job));
+            Reading { fingerprint, certificates, is_requested }
+        })
     }
 
-    /// Takes the completion of [`TlsConfig::read_again`], and returns any other one as `Err`. If
-    /// all certificates are valid, it returns them, and the client port uses them from now on.
-    pub fn job_done(&mut self, done: Completion) -> Result<Option<Certificates>, Completion> {
-        let Some(at) = self.reading.iter().position(|job| *job == done.id) else {
-            return Err(done);
-        };
-        self.reading.remove(at);
-        let reading = done.output.downcast().expect("the job returns a reading");
-        let Reading { fingerprint, certificates, is_requested } = *reading;
+    /// Takes the result of that job. If all certificates are valid, it returns them, and the client
+    /// port uses them from now on.
+    pub(crate) fn finish_read(&mut self, reading: Reading) -> Option<Certificates> {
+        let Reading { fingerprint, certificates, is_requested } = reading;
+        self.running_reads -= 1;
         self.fingerprints.seen = fingerprint;
-        let error = match certificates {
-            None => return Ok(None),
-            Some(Ok(Certificates { client: Some(new), .. }))
+        let error = match certificates? {
+            Ok(Certificates { client: Some(new), .. })
                 if self.client.as_ref().is_some_and(|old| new.has_lost_a_list(old)) =>
             {
                 "tls-client-crl no longer has the list of a CA in tls-client-ca, so all clients of \
                  this CA would be refused: add its list, or remove the CA"
                     .to_owned()
             }
-            Some(Ok(read)) => {
+            Ok(read) => {
                 self.fingerprints = Fingerprints { loaded: fingerprint, ..Fingerprints::default() };
                 self.client.clone_from(&read.client);
                 log::info!("tls: certificates reloaded, new connections use them");
-                return Ok(Some(read));
+                return Some(read);
             }
-            Some(Err(e)) => e.to_string(),
+            Err(e) => e.to_string(),
         };
         let refused = std::mem::replace(&mut self.fingerprints.refused, fingerprint);
         if is_requested || refused != fingerprint {
@@ -388,24 +386,6 @@ impl TlsConfig {
                 "tls: cannot reload the certificates, the old ones stay in use error={error:?}"
             );
         }
-        Ok(None)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use beachdb_env::sim;
-
-    /// Certificates are read in their own lane, so a file system that hangs delays neither flushes
-    /// nor removals.
-    #[test]
-    fn certificates_that_cannot_be_read_for_now_keep_no_other_work_waiting() {
-        let (env, sim) = sim::env(1);
-        let identity = Identity { cert: "cert.pem".into(), key: "key.pem".into() };
-        let client = Some(ClientPort { identity, client_ca: None, client_crl: None });
-        let mut config = TlsConfig::new(TlsFiles { client, peer: None }, env.disk, None);
-        config.read_again(&*env.jobs);
-        assert_eq!((env.jobs.outstanding(), sim.jobs.queued(Lane::Settings)), (1, 1));
+        None
     }
 }

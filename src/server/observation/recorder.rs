@@ -1,5 +1,4 @@
-//! [`Recorder`]: adds the loop's events to the node's flight recorder, and exports all events to a
-//! file or a reply.
+//! [`Dumper`]: exports the events of the node's flight recorder to a file or a reply.
 //!
 //! ```text
 //!  SIGUSR1, slow requests ─▶ a job ──────────────┐
@@ -18,33 +17,20 @@
 //!   the process ends.
 //! - A file gets its final name only after it is complete. The newest `MAX_TRACE_FILES` are kept.
 
-use crate::observation::counters::Counters;
+use beachdb_base::ReplicaId;
 use beachdb_base::dump::{self, DumpHeader, DumpReason};
-use beachdb_base::recorder::{Peak, TraceEvent, TraceReader};
-use beachdb_base::{Nanos, ReplicaId};
+use beachdb_base::recorder::TraceReader;
 use beachdb_env::os;
-use beachdb_env::{Clock, Completion, Disk, IoResult, JobId, JobOutput, Jobs, Lane, OpenMode};
-use beachdb_proto::Opcode;
+use beachdb_env::{Clock, Disk, IoResult, OpenMode};
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// An iteration of the event loop that takes at least this long is recorded as a trace event,
-/// because no client was served in that time.
-const SLOW_TURN_NS: u64 = 100_000_000;
 /// Most files of trace events in a node's data directory; a new one replaces the oldest.
 const MAX_TRACE_FILES: usize = 8;
 
-/// Connection counts are recorded at most this often, if they have changed.
-const CONNECTIONS_PERIOD: u64 = 1_000_000_000;
-/// The length of the window in which the latencies of requests are compared with the bound.
-const WINDOW: u64 = 2_000_000_000;
-/// A window needs this many requests for a meaningful 99th percentile.
-const WINDOW_REQUESTS: u64 = 100;
-/// After an automatic file, no other one is written for this long.
-const REST: u64 = 600_000_000_000;
 /// How long a panic waits for its file, and until its message is written.
 const PANIC_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -79,7 +65,7 @@ impl Dumper {
 
     /// Writes the events to the next file, and removes the oldest files. A panic during another
     /// dump may choose the same number. The later file is then kept, and it has the events of both.
-    fn write(&self, disk: &dyn Disk, reason: DumpReason) -> IoResult<PathBuf> {
+    pub(crate) fn write(&self, disk: &dyn Disk, reason: DumpReason) -> IoResult<PathBuf> {
         let node = self.replica.node.0;
         let path = |number: u64| self.dir.join(format!("trace-{node}-{number}.btrace"));
         // Each reason has its own: a panic may come while another file is written.
@@ -151,133 +137,11 @@ pub fn write_on_panic(current: Arc<Mutex<Dumper>>) {
     }));
 }
 
-/// Detects slow turns and slow requests, counts connections, and starts the jobs that write files.
-pub struct Recorder {
-    dumper: Dumper,
-    /// The bound for the 99th percentile of latency, in nanoseconds. `u64::MAX` turns the check
-    /// off.
-    p99_bound: u64,
-    /// The start of the window, its number of requests, and the number of them that exceeded the
-    /// bound.
-    window: (Nanos, u64, u64),
-    /// Before that no file is written for slow requests.
-    rests_until: Nanos,
-    job: Option<JobId>,
-    /// Turns of the loop that took long.
-    stalls: Peak,
-    counted_at: Nanos,
-    /// The numbers of accepted, closed, and refused connections at the time of the last event.
-    counted: [u64; 3],
-}
-
-impl Recorder {
-    /// A recorder without events. For `p99_bound` see [`Recorder::set_p99_bound`].
-    pub fn new(dumper: Dumper, p99_bound: u64) -> Self {
-        Self {
-            dumper,
-            p99_bound,
-            window: (Nanos::ZERO, 0, 0),
-            rests_until: Nanos::ZERO,
-            job: None,
-            stalls: Peak::default(),
-            counted_at: Nanos::ZERO,
-            counted: [0; 3],
-        }
-    }
-
-    /// Sets the latency, in nanoseconds, that at most one request in a hundred may exceed.
-    pub const fn set_p99_bound(&mut self, ns: u64) {
-        self.p99_bound = ns;
-    }
-
-    /// Encodes the events so far, for the reply to TRACE.
-    pub fn dump(&self) -> Vec<u8> {
-        self.dumper.dump(DumpReason::Asked)
-    }
-
-    /// Begins to write a file, unless one is being written.
-    pub fn write(&mut self, jobs: &dyn Jobs, reason: DumpReason) {
-        if self.job.is_some() {
-            return log::info!(
-                "recorder: a file is already being written reason={}",
-                reason.name()
-            );
-        }
-        let dumper = self.dumper.clone();
-        let job = move || -> JobOutput { Box::new(dumper.write(&*dumper.disk, reason)) };
-        self.job = Some(jobs.submit(Lane::Maintenance, Box::new(job)));
-    }
-
-    /// Takes the completion of the job that wrote a file, and passes on any other.
-    pub fn job_done(&mut self, done: Completion) -> Result<(), Completion> {
-        if self.job.take_if(|id| *id == done.id).is_none() {
-            return Err(done);
-        }
-        let written = done.output.downcast::<IoResult<PathBuf>>().expect("the output of that job");
-        match *written {
-            Ok(path) => log::info!("recorder: wrote the last events file={path:?}"),
-            Err(e) => {
-                log::warn!("recorder: cannot write the last events error={:?}", e.to_string());
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the event to record for a turn of this duration, if there is one.
-    pub fn turned(&mut self, now: Nanos, ns: u64) -> Option<TraceEvent> {
-        let stalled = ns >= SLOW_TURN_NS && self.stalls.stands_out(now, ns);
-        stalled.then_some(TraceEvent::LoopStall { ns })
-    }
-
-    /// Returns an event with the opened and closed connections, at most once a second.
-    pub fn connections(&mut self, now: Nanos, counters: &Counters) -> Option<TraceEvent> {
-        if now.since(self.counted_at) < CONNECTIONS_PERIOD {
-            return None;
-        }
-        self.counted_at = now;
-        let seen = [counters.accepted, counters.closed.iter().sum(), counters.refused];
-        let before = std::mem::replace(&mut self.counted, seen);
-        let [opened, closed, refused] = [0, 1, 2].map(|n: usize| seen[n] - before[n]);
-        (seen != before).then_some(TraceEvent::Connections { opened, closed, refused })
-    }
-
-    /// Counts the latency of an answered request. Administrative requests are not counted, because
-    /// they may be slow.
-    pub fn answered(&mut self, opcode: Opcode, ns: u64) {
-        if opcode != Opcode::Admin {
-            self.window.1 += 1;
-            self.window.2 += u64::from(ns > self.p99_bound);
-        }
-    }
-
-    /// Returns an event at the end of a window in which more than one request in a hundred was too
-    /// slow.
-    pub fn slow_requests(&mut self, now: Nanos) -> Option<TraceEvent> {
-        let (since, requests, slow) = self.window;
-        if now.since(since) < WINDOW {
-            return None;
-        }
-        self.window = (now, 0, 0);
-        let bound_ns = self.p99_bound;
-        let broken = requests >= WINDOW_REQUESTS && slow * 100 > requests;
-        broken.then_some(TraceEvent::SlowRequests { slow, requests, bound_ns })
-    }
-
-    /// Whether slow requests may cause a file now. They do so at most once in [`REST`].
-    pub fn may_write(&mut self, now: Nanos) -> bool {
-        let may = self.rests_until <= now;
-        if may {
-            self.rests_until = now.plus(REST);
-        }
-        may
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use beachdb_base::NodeId;
-    use beachdb_base::recorder::TraceRing;
+    use beachdb_base::recorder::{TraceEvent, TraceRing};
+    use beachdb_base::{Nanos, NodeId};
     use beachdb_env::os::OsClock;
     use beachdb_env::sim::SimDisk;
     use std::path::Path;
@@ -315,32 +179,6 @@ mod tests {
         assert_eq!(ours.len(), MAX_TRACE_FILES);
         assert!(ours.iter().all(|n| *n > MAX_TRACE_FILES as u64), "{ours:?}");
         assert_eq!(names.len(), MAX_TRACE_FILES + 3, "{names:?}");
-    }
-
-    #[test]
-    fn one_slow_request_in_a_hundred_is_allowed_for_and_more_are_worth_a_file_once_in_a_while() {
-        let mut recorder = Recorder::new(dumper(Path::new("/"), &TraceRing::new(1)), 1_000);
-        let mut window = |second: u64, requests: u64, slow: u64| {
-            (0..requests).for_each(|n| {
-                recorder.answered(Opcode::Get, if n < slow { 1_001 } else { 1_000 });
-            });
-            recorder.answered(Opcode::Admin, u64::MAX);
-            let now = Nanos(second * 1_000_000_000);
-            recorder.slow_requests(now).map(|event| (event, recorder.may_write(now)))
-        };
-        assert_eq!(window(10, 2_000, 20), None);
-        assert_eq!(window(20, 99, 99), None, "too few to say");
-        let broken = |slow| TraceEvent::SlowRequests { slow, requests: 2_000, bound_ns: 1_000 };
-        assert_eq!(window(30, 2_000, 21), Some((broken(21), true)));
-        assert_eq!(window(31, 2_000, 2_000), None, "the window has not ended");
-        assert_eq!(
-            window(40, 0, 0),
-            Some((
-                TraceEvent::SlowRequests { slow: 2_000, requests: 2_000, bound_ns: 1_000 },
-                false
-            ))
-        );
-        assert_eq!(window(700, 2_000, 50), Some((broken(50), true)));
     }
 
     const DIR: &str = "BEACH_TEST_PANIC_DIR";

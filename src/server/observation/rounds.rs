@@ -8,7 +8,6 @@
 //! Invariant: the work does not depend on the number of viewers, and there is none without one.
 
 use beachdb_base::{Nanos, NodeId};
-use beachdb_env::{Completion, JobId, Jobs, Lane};
 use beachdb_page::live::{Composer, Received};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +38,7 @@ pub(crate) struct Rounds {
     reports: BTreeMap<NodeId, (Nanos, Received<Bytes>)>,
     /// The running job has it.
     composer: Composer,
-    job: Option<JobId>,
+    is_composing: bool,
 }
 
 impl Rounds {
@@ -47,13 +46,13 @@ impl Rounds {
     pub fn next_wakeup(&self, has_viewers: bool) -> Option<Nanos> {
         match &self.round {
             Some(round) => Some(round.until),
-            None => (has_viewers && self.job.is_none()).then_some(self.next),
+            None => (has_viewers && !self.is_composing).then_some(self.next),
         }
     }
 
     /// Whether the next round may begin.
     pub fn is_due(&self, now: Nanos) -> bool {
-        self.next <= now && self.round.is_none() && self.job.is_none()
+        self.next <= now && self.round.is_none() && !self.is_composing
     }
 
     /// Begins a round. The caller sends the requests to `asked`.
@@ -85,29 +84,22 @@ impl Rounds {
         }
     }
 
-    /// Starts the job if the round has ended.
-    pub fn compose(&mut self, now: Nanos, jobs: &dyn Jobs) {
+    /// The job that composes the frame, if the round has ended.
+    pub fn compose(&mut self, now: Nanos) -> Option<impl FnOnce() -> (Composer, String) + use<>> {
         let has_ended = |round: &mut Round| round.missing.is_empty() || round.until <= now;
-        let Some(Round { own, .. }) = self.round.take_if(has_ended) else { return };
+        let Round { own, .. } = self.round.take_if(has_ended)?;
         let others: Vec<_> = self.reports.values().map(|(_, report)| report.clone()).collect();
         let mut composer = std::mem::take(&mut self.composer);
-        // Other lanes may hang with a disk or a resolver, and then the page is needed most.
-        self.job = Some(jobs.submit(
-            Lane::Settings,
-            Box::new(move || {
-                let frame = composer.compose(now, &own, &others);
-                Box::new((composer, frame))
-            }),
-        ));
+        self.is_composing = true;
+        Some(move || {
+            let frame = composer.compose(now, &own, &others);
+            (composer, frame)
+        })
     }
 
-    /// Returns a frame, or else the completion of another owner's job.
-    pub fn job_done(&mut self, done: Completion) -> Result<String, Completion> {
-        if self.job.take_if(|job| *job == done.id).is_none() {
-            return Err(done);
-        }
-        let frame;
-        (self.composer, frame) = *done.output.downcast().expect("a composer and its frame");
-        Ok(frame)
+    /// Takes the composer back from that job.
+    pub fn finish(&mut self, composer: Composer) {
+        self.composer = composer;
+        self.is_composing = false;
     }
 }

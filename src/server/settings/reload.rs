@@ -12,7 +12,7 @@
 
 use crate::observation::logging::{Logging, field_value};
 use crate::settings::config::{Config, Given, Problems};
-use beachdb_env::{Completion, Disk, JobId, Jobs, Lane};
+use beachdb_env::Disk;
 use std::sync::Arc;
 
 /// The current configuration, and the job that reads it again.
@@ -22,7 +22,7 @@ pub struct Reloader {
     config: Config,
     logging: Logging,
     disk: Arc<dyn Disk>,
-    at_work: Option<JobId>,
+    is_reading: bool,
     /// Another SIGHUP arrived while the job was running.
     again: bool,
 }
@@ -31,7 +31,7 @@ impl Reloader {
     /// `config` is in effect, and `given` can load it again.
     #[must_use]
     pub fn new(given: Given, config: Config, logging: Logging, disk: Arc<dyn Disk>) -> Self {
-        Self { given, config, logging, disk, at_work: None, again: false }
+        Self { given, config, logging, disk, is_reading: false, again: false }
     }
 
     /// A copy for the loop of another region, which reads the file separately.
@@ -67,35 +67,30 @@ impl Reloader {
         Arc::clone(&self.disk)
     }
 
-    /// Begins to read the file.
-    pub fn begin(&mut self, jobs: &dyn Jobs) {
-        if self.at_work.is_some() {
+    /// The job that reads the file, unless one is running.
+    pub(crate) fn begin_read(
+        &mut self,
+    ) -> Option<impl FnOnce() -> Result<Config, Problems> + use<>> {
+        if self.is_reading {
             self.again = true;
-            return;
+            return None;
         }
         if self.given.file().is_none() {
             log::info!("reload: nothing to read, the daemon was started without --config");
-            return;
+            return None;
         }
-        let given = self.given.for_running(&self.config);
-        let disk = Arc::clone(&self.disk);
-        let job = Box::new(move || -> Box<dyn std::any::Any + Send> {
-            Box::new(given.load_again(&*disk))
-        });
-        self.at_work = Some(jobs.submit(Lane::Settings, job));
+
+        self.is_reading = true;
+        let (given, disk) = (self.given.for_running(&self.config), self.disk());
+        Some(move || given.load_again(&*disk))
     }
 
-    /// Takes the completion of its job, and passes on any other. True: [`Reloader::config`] has
-    /// changed.
-    pub fn job_done(&mut self, done: Completion, jobs: &dyn Jobs) -> Result<bool, Completion> {
-        if self.at_work != Some(done.id) {
-            return Err(done);
-        }
-        self.at_work = None;
-        let result = done.output.downcast::<Result<Config, Problems>>();
-        let changed = match result.map(|result| *result) {
-            Ok(Ok(fresh)) => self.take(fresh),
-            Ok(Err(problems)) => {
+    /// Takes the result of that job. Returns whether [`Reloader::config`] has changed.
+    pub(crate) fn finish_read(&mut self, loaded: Result<Config, Problems>) -> bool {
+        self.is_reading = false;
+        match loaded {
+            Ok(fresh) => self.take(fresh),
+            Err(problems) => {
                 let each: Vec<_> = problems.0.iter().map(ToString::to_string).collect();
                 log::error!(
                     "reload: nothing was changed problems={} error={:?}",
@@ -104,12 +99,12 @@ impl Reloader {
                 );
                 false
             }
-            Err(_) => unreachable!("the job gives what was loaded"),
-        };
-        if std::mem::take(&mut self.again) {
-            self.begin(jobs);
         }
-        Ok(changed)
+    }
+
+    /// Returns true once if the file must be read again, because a signal came during the job.
+    pub(crate) fn take_repeat(&mut self) -> bool {
+        std::mem::take(&mut self.again)
     }
 
     /// Logs the differences, and adopts the settings that can change at run time.
