@@ -67,8 +67,8 @@ struct Silent {
 
 /// The listening sockets of the client port.
 pub(super) struct Acceptor {
-    /// `None` after [`Acceptor::close`].
-    listeners: Option<Listeners>,
+    /// It has no sockets after the drain has closed the port.
+    pub listeners: Listeners,
     /// The number of connections at the last error. With fewer, a descriptor is free again.
     paused_with: usize,
     /// The last attempt failed.
@@ -83,7 +83,7 @@ pub(super) struct Acceptor {
 impl Acceptor {
     pub const fn new(now: Nanos, listeners: Listeners) -> Self {
         Self {
-            listeners: Some(listeners),
+            listeners,
             paused_with: 0,
             is_failing: false,
             created_at: now,
@@ -92,36 +92,18 @@ impl Acceptor {
         }
     }
 
-    /// A listening socket has an event.
-    pub fn on_event(&mut self) {
-        self.listeners.iter_mut().for_each(Listeners::on_event);
-    }
-
-    /// When to accept again without a new event. It ends a pause if a connection was closed.
-    pub fn next_wakeup(&mut self, clients: &Clients) -> Option<Nanos> {
-        let listeners = self.listeners.as_mut()?;
+    /// Ends a pause if a closed connection has freed a descriptor.
+    pub fn resume_after_close(&mut self, clients: &Clients) {
         if clients.len() < self.paused_with {
             self.paused_with = 0;
-            listeners.end_pause();
+            self.listeners.end_pause();
         }
-        listeners.next_wakeup()
-    }
-
-    /// Drops the sockets, so that the kernel refuses new connections.
-    pub fn close(&mut self) {
-        self.listeners = None;
-    }
-
-    /// The listening sockets, unless they are closed.
-    pub fn into_listeners(self) -> Listeners {
-        self.listeners.unwrap_or_default()
     }
 
     /// Leaves new connections in the kernel's queue while a single node elects itself.
     pub fn await_first_election(&mut self, cx: &Context) {
-        let Some(listeners) = &mut self.listeners else { return };
         if cx.now.since(self.created_at) < FIRST_ELECTION && is_about_to_lead(cx.service.node()) {
-            listeners.pause(cx.now.plus(ELECTION_CHECK));
+            self.listeners.pause(cx.now.plus(ELECTION_CHECK));
         }
     }
 
@@ -133,13 +115,10 @@ impl Acceptor {
         handshakes: &mut Handshakes,
         is_draining: bool,
     ) {
-        if self.next_wakeup(clients).is_none() {
-            return;
-        }
-
+        self.resume_after_close(clients);
         for _ in 0..ACCEPTS_PER_TURN {
-            match self.listeners.as_mut().map(|listeners| listeners.accept_due(cx.now)) {
-                Some(Ok(Some(accepted))) => {
+            match self.listeners.accept_due(cx.now) {
+                Ok(Some(accepted)) => {
                     self.is_failing = false;
                     // The kernel now charges the node for the bytes that have already arrived.
                     cx.memory_gauge.note_growth(EARLY_BYTES);
@@ -150,8 +129,8 @@ impl Acceptor {
                     });
                     Self::open(cx, clients, accepted, full, is_draining);
                 }
-                Some(Ok(None)) | None => break,
-                Some(Err(error)) => {
+                Ok(None) => break,
+                Err(error) => {
                     if !std::mem::replace(&mut self.is_failing, true) {
                         log::warn!(
                             "clients: cannot accept connections connections={} retry_ms=100 error={:?}",

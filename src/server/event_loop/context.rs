@@ -49,6 +49,26 @@ pub struct LoopConfig {
     pub rules: ClientRules,
 }
 
+/// The times for which the parts of the loop have planned work. Each part clears its own timer.
+#[derive(Clone, Copy, Default)]
+pub struct Timers {
+    /// The timeouts of all connections are checked.
+    sweep: Option<Nanos>,
+    /// The loop logs why the node is not ready.
+    pub not_ready_log: Option<Nanos>,
+    /// The process of a removed member exits.
+    pub exit: Option<Nanos>,
+    /// The current round of held gRPC connections ends.
+    pub reconnect_round: Option<Nanos>,
+}
+
+impl Timers {
+    pub fn earliest(&self) -> Option<Nanos> {
+        let Self { sweep, not_ready_log, exit, reconnect_round } = *self;
+        [sweep, not_ready_log, exit, reconnect_round].into_iter().flatten().min()
+    }
+}
+
 /// The time, the node, its peers, the settings, and the counters. It holds no part of the loop, so
 /// a part that receives it cannot reach another one.
 pub struct Context {
@@ -72,13 +92,12 @@ pub struct Context {
     /// Each connection that uses etcd's API counts its calls here.
     pub calls: Rc<CallCounts>,
     pub etcd: Rc<Api>,
+    pub timers: Timers,
     pub records: RequestRecords,
     pub login_clock: LoginClock,
     pub(super) memory_gauge: MemoryGauge,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
-    /// When the timeouts of all connections are checked next.
-    sweep_at: Option<Nanos>,
 }
 
 impl Context {
@@ -121,7 +140,7 @@ impl Context {
             calls,
             login_clock: LoginClock::new(now, wall_ms),
             started: wall_ms.saturating_mul(1_000_000).saturating_sub(now.0),
-            sweep_at: None,
+            timers: Timers::default(),
         }
     }
 
@@ -221,23 +240,19 @@ impl Context {
             || config.is_some_and(|config| allows_host(config, name))
     }
 
-    pub const fn next_sweep(&self) -> Option<Nanos> {
-        self.sweep_at
-    }
-
     /// Plans a regular sweep, unless a sweep is planned.
     pub fn plan_sweep(&mut self) {
         let shortest = self.limits.timeouts.idle.min(self.limits.timeouts.frame);
-        self.sweep_at.get_or_insert(self.now.plus(SWEEP_PERIOD.min(shortest / 4)));
+        self.timers.sweep.get_or_insert(self.now.plus(SWEEP_PERIOD.min(shortest / 4)));
     }
 
     /// Plans a sweep for this time at the latest.
     pub fn sweep_by(&mut self, at: Nanos) {
-        self.sweep_at = Some(self.sweep_at.unwrap_or(at).min(at));
+        self.timers.sweep = Some(self.timers.sweep.unwrap_or(at).min(at));
     }
 
     /// Returns true once for each sweep that is due.
     pub fn take_due_sweep(&mut self) -> bool {
-        self.sweep_at.take_if(|at| *at <= self.now).is_some()
+        self.timers.sweep.take_if(|at| *at <= self.now).is_some()
     }
 }

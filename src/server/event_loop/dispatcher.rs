@@ -124,8 +124,7 @@ impl Host for Dispatcher<'_> {
     fn holds_connection(&mut self) -> bool {
         let (state, client) = (self.cx.service.node().state(), self.address);
         let may_recover = !matches!(state, NodeState::Conflict | NodeState::Removed);
-        if may_recover && self.reconnects.holds(self.cx.now, ClientKey::of(self.conn), client.ip())
-        {
+        if may_recover && self.reconnects.holds(self.cx, ClientKey::of(self.conn), client.ip()) {
             return true;
         }
         if self.cx.hit(Limit::NotServing, client) {

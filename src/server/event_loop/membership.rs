@@ -19,14 +19,9 @@ pub(super) struct Leaving {
     availability: Availability,
     next_move: Nanos,
     is_removed: bool,
-    exit_at: Option<Nanos>,
 }
 
 impl Leaving {
-    pub const fn next_wakeup(&self) -> Option<Nanos> {
-        self.exit_at
-    }
-
     /// Sends etcd's clients away from a node that cannot serve. Under etcd's flags, a removed
     /// node then exits. Returns true when that is due.
     pub fn follow_state(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
@@ -45,13 +40,13 @@ impl Leaving {
         let is_removed =
             availability == Availability::Closed && cx.service.node().state() == NodeState::Removed;
         if !is_removed {
-            self.exit_at = None;
+            cx.timers.exit = None;
         } else if !self.is_removed && cx.settings.is_etcd_member {
-            self.exit_at = Some(cx.now.plus(EXIT_DELAY_NS));
+            cx.timers.exit = Some(cx.now.plus(EXIT_DELAY_NS));
         }
 
         *self = Self { availability, is_removed, ..*self };
-        self.exit_at.take_if(|at| *at <= cx.now).is_some()
+        cx.timers.exit.take_if(|at| *at <= cx.now).is_some()
     }
 }
 

@@ -251,7 +251,7 @@ impl EventLoop {
     /// Closes the node and all connections. The ports stay open, and the settings stay in force.
     pub fn close(self) -> (Ports, Option<Reloader>) {
         let mut ports = Ports {
-            listener: self.acceptor.into_listeners(),
+            listener: self.acceptor.listeners,
             peer: self.cx.peers.into_listener(),
             http: self.website.http.map(HttpPort::into_listeners).unwrap_or_default(),
         };
@@ -356,7 +356,8 @@ impl EventLoop {
         }
         self.reconnects.poll(&mut self.cx, &mut self.clients);
         if self.stopping.continue_drain(&mut self.cx, &self.clients) {
-            self.acceptor.close();
+            // The kernel refuses new connections from now on.
+            self.acceptor.listeners = Listeners::default();
         }
 
         // 7. Send messages and replies while the disk writes the log group.
@@ -439,16 +440,14 @@ impl EventLoop {
         }
 
         // Otherwise the loop sleeps until the earliest timer of any part.
+        self.acceptor.resume_after_close(&self.clients);
         let wakeups = [
             self.tick_due,
             peers_due,
             self.handshakes.next_wakeup(&self.cx, &self.clients),
             self.login_delays.next_due(),
-            self.cx.next_sweep(),
-            self.acceptor.next_wakeup(&self.clients),
-            self.readiness.next_wakeup(),
-            self.leaving.next_wakeup(),
-            self.reconnects.next_wakeup(),
+            self.cx.timers.earliest(),
+            self.acceptor.listeners.next_wakeup(),
             self.website.rounds.next_wakeup(self.website.has_viewers()),
             self.cx.settings.tls.next_poll(),
             self.stopping.next_wakeup(now, self.cx.limits.drain_timeout),
@@ -462,7 +461,7 @@ impl EventLoop {
         let token = event.token;
         match token {
             WAKE_TOKEN => {}
-            LISTEN => self.acceptor.on_event(),
+            LISTEN => self.acceptor.listeners.on_event(),
             SIGNAL_TOKEN => self.handle_signals()?,
             _ if self.website.http.as_ref().is_some_and(|http| http.owns(token)) => {
                 self.serve_http(token)

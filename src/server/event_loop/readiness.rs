@@ -1,7 +1,6 @@
 //! [`Readiness`]: prints the `ready` line, and logs why the node is not ready.
 
 use super::context::Context;
-use beachdb_base::Nanos;
 use std::net::SocketAddr;
 
 /// While the node is not ready, the reason is logged this often.
@@ -12,13 +11,11 @@ pub(super) struct Readiness {
     listen: Option<SocketAddr>,
     http: Option<SocketAddr>,
     is_announced: bool,
-    /// When the loop next logs why the node is not ready.
-    explain_at: Option<Nanos>,
 }
 
 impl Readiness {
     pub const fn new(listen: Option<SocketAddr>, http: Option<SocketAddr>) -> Self {
-        Self { listen, http, is_announced: false, explain_at: None }
+        Self { listen, http, is_announced: false }
     }
 
     /// Whether the node has ever been ready.
@@ -26,16 +23,12 @@ impl Readiness {
         self.is_announced
     }
 
-    pub const fn next_wakeup(&self) -> Option<Nanos> {
-        self.explain_at
-    }
-
     /// Prints the `ready` line once. While the node is not ready, logs the reason periodically.
     pub fn announce(&mut self, cx: &mut Context, is_draining: bool) {
         if !cx.service.node().is_ready() {
-            return self.explain(cx, is_draining);
+            return explain(cx, is_draining);
         }
-        if self.explain_at.take().is_some() {
+        if cx.timers.not_ready_log.take().is_some() {
             // The sweep wakes the calls of etcd's API that have waited for a leader.
             cx.sweep_by(cx.now);
         }
@@ -60,19 +53,19 @@ impl Readiness {
             cx.settings.node_id, cx.settings.data_dir
         ));
     }
+}
 
-    fn explain(&mut self, cx: &mut Context, is_draining: bool) {
-        if is_draining {
-            self.explain_at = None;
-        } else if self.explain_at.is_none_or(|at| at <= cx.now) {
-            // The reason includes why other nodes cannot be reached.
-            cx.update_links();
-            if self.explain_at.is_some()
-                && let Err(reason) = cx.ready()
-            {
-                log::warn!("ready: not yet reason={reason:?}");
-            }
-            self.explain_at = Some(cx.now.plus(EXPLAIN));
+fn explain(cx: &mut Context, is_draining: bool) {
+    if is_draining {
+        cx.timers.not_ready_log = None;
+    } else if cx.timers.not_ready_log.is_none_or(|at| at <= cx.now) {
+        // The reason includes why other nodes cannot be reached.
+        cx.update_links();
+        if cx.timers.not_ready_log.is_some()
+            && let Err(reason) = cx.ready()
+        {
+            log::warn!("ready: not yet reason={reason:?}");
         }
+        cx.timers.not_ready_log = Some(cx.now.plus(EXPLAIN));
     }
 }

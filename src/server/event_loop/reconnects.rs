@@ -30,17 +30,16 @@ pub(super) struct Reconnects {
     /// The times of the refusals after which no client has returned.
     refusals: BTreeMap<IpAddr, VecDeque<Nanos>>,
     held: Vec<ClientKey>,
-    ends_at: Option<Nanos>,
 }
 
 impl Reconnects {
-    pub const fn next_wakeup(&self) -> Option<Nanos> {
-        self.ends_at
+    /// Returns whether a new connection is held. Otherwise the caller refuses it.
+    pub fn holds(&mut self, cx: &mut Context, key: ClientKey, address: IpAddr) -> bool {
+        cx.timers.reconnect_round.get_or_insert(cx.now.plus(ROUND_NS));
+        self.hold_or_refuse(cx.now, key, address)
     }
 
-    /// Returns whether a new connection is held. Otherwise the caller refuses it.
-    pub fn holds(&mut self, now: Nanos, key: ClientKey, address: IpAddr) -> bool {
-        self.ends_at.get_or_insert(now.plus(ROUND_NS));
+    fn hold_or_refuse(&mut self, now: Nanos, key: ClientKey, address: IpAddr) -> bool {
         let refusals = self.refusals.entry(address).or_default();
         if refusals.pop_front_if(|at| now.since(*at) >= EARLIEST_RETURN_NS).is_none() {
             refusals.push_back(now);
@@ -52,13 +51,14 @@ impl Reconnects {
 
     /// Ends the round if the node serves again, or if its time is over.
     pub fn poll(&mut self, cx: &mut Context, clients: &mut Clients) {
-        let Some(ends_at) = self.ends_at else { return };
+        let Some(ends_at) = cx.timers.reconnect_round else { return };
         let node = cx.service.node();
         let serves = !node.is_starting() && !node.sends_clients_away();
         if !serves && cx.now < ends_at {
             return;
         }
 
+        cx.timers.reconnect_round = None;
         for key in std::mem::take(self).held {
             let Some(client) = clients.get_mut(key) else { continue };
             if !serves {
@@ -80,7 +80,7 @@ mod tests {
         let mut reconnects = Reconnects::default();
         let mut connect = |(ms, host)| {
             let address = IpAddr::from([192, 0, 2, host]);
-            reconnects.holds(Nanos::from_millis(ms), ClientKey::default(), address)
+            reconnects.hold_or_refuse(Nanos::from_millis(ms), ClientKey::default(), address)
         };
         assert_eq!([(0, 1), (5, 1), (1_000, 2)].map(&mut connect), [false; 3]);
         assert_eq!([(1_000, 1), (1_005, 1), (2_000, 1)].map(&mut connect), [true, true, false]);

@@ -690,7 +690,7 @@ fn by_hand(clock: &sim::SimClock) -> Assembled {
 
 fn accept(it: &mut EventLoop, now: Nanos) {
     it.cx.now = now;
-    it.acceptor.on_event();
+    it.acceptor.listeners.on_event();
     it.acceptor.accept(&mut it.cx, &mut it.clients, &mut it.handshakes, false);
 }
 
