@@ -2,6 +2,7 @@
 
 use crate::clients::caller::{Caller, Usage};
 use crate::clients::connection::Connection;
+use crate::clients::followed_replies::FollowedReplies;
 use crate::net::transport::Transport;
 use beachdb_base::Nanos;
 use beachdb_env::net::{Event, Stream};
@@ -118,6 +119,8 @@ pub struct Client {
     pub usage: Usage,
     /// The protocol state.
     pub connection: Connection,
+    /// The requests whose replies are in the connection's output.
+    pub followed: FollowedReplies,
     /// The socket may have bytes: an edge was seen and no read has blocked since.
     pub readable: bool,
     /// Whether a short read has emptied it.
@@ -156,6 +159,7 @@ impl Client {
             caller: Caller { address, user: None },
             usage: Usage::new(now),
             connection,
+            followed: FollowedReplies::default(),
             readable: true,
             short_reads: ShortReads::default(),
             read_sizes: ReadSizes::default(),

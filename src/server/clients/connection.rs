@@ -30,7 +30,7 @@ mod text;
 use crate::clients::etcd::EtcdPort;
 use crate::clients::host::{Host, LoginStep, Receipt};
 use crate::clients::in_flight::{InFlight, Unanswered};
-use crate::clients::output::Output;
+use crate::clients::send_buffer::SendBuffer;
 use beachdb_base::Nanos;
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
@@ -114,7 +114,7 @@ pub struct Connection {
     input: Input,
     /// It stays empty for etcd's API, whose calls track their own requests.
     in_flight: InFlight,
-    output: Output,
+    output: SendBuffer,
     crc: CrcPolicy,
     /// The last HELLO was refused. Writes are refused until a HELLO succeeds.
     has_failed_hello: bool,
@@ -153,7 +153,7 @@ impl Connection {
             protocol: Protocol::Undecided,
             input: Input::new(now),
             in_flight: InFlight::default(),
-            output: Output::default(),
+            output: SendBuffer::default(),
             crc: if loopback { CrcPolicy::OptionalOnLoopback } else { CrcPolicy::Required },
             has_failed_hello: false,
             has_invalid_auth: false,
@@ -495,12 +495,12 @@ impl Connection {
     }
 
     /// Unsent replies.
-    pub fn output(&self) -> &Output {
+    pub fn output(&self) -> &SendBuffer {
         &self.output
     }
 
     /// Unsent replies, for sending. After it has sent some, the caller calls [`Connection::taken`].
-    pub fn output_mut(&mut self) -> &mut Output {
+    pub fn output_mut(&mut self) -> &mut SendBuffer {
         &mut self.output
     }
 

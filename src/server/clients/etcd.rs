@@ -22,7 +22,7 @@ mod http2;
 mod peer;
 mod websocket;
 
-use crate::clients::output::Output;
+use crate::clients::send_buffer::SendBuffer;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_etcd::{Api, CallId, Calls, NodePort, is_etcd_path};
@@ -46,7 +46,7 @@ trait Transport: std::fmt::Debug {
     /// Passes what has arrived to the calls.
     fn receive(&mut self, now: Nanos, calls: &mut Calls, node: &dyn NodePort);
     /// Appends what the calls have for the client.
-    fn send(&mut self, calls: &mut Calls, output: &mut Output);
+    fn send(&mut self, calls: &mut Calls, output: &mut SendBuffer);
     /// Takes no further calls, and ends when the open ones have ended.
     fn close(&mut self);
     /// Asks the client to use another node. Calls that it has already sent are still served.
@@ -142,7 +142,7 @@ impl EtcdPort {
         now: Nanos,
         fresh: &[u8],
         node: &mut impl NodePort,
-        output: &mut Output,
+        output: &mut SendBuffer,
     ) {
         self.transport.feed(fresh);
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
@@ -231,7 +231,7 @@ impl EtcdPort {
     }
 
     /// Ends all calls, and appends the last bytes for the client.
-    pub fn stop(&mut self, output: &mut Output) {
+    pub fn stop(&mut self, output: &mut SendBuffer) {
         self.calls.stop();
         self.transport.close();
         self.transport.send(&mut self.calls, output);
@@ -243,7 +243,7 @@ impl EtcdPort {
     }
 
     /// Whether the socket must take some of `output` before more responses are written to it.
-    pub const fn waits_for_socket(&self, output: &Output) -> bool {
+    pub const fn waits_for_socket(&self, output: &SendBuffer) -> bool {
         self.is_http2 && output.len() >= http2::WRITE_BYTES
     }
 

@@ -1,7 +1,7 @@
 //! [`RequestRecords`]: one [`RequestRecord`] of each answered request, and what is kept of it.
 //!
 //! ```text
-//!  request ─▶ node ─▶ reply ─▶ answered ─▶ Output::follow ─▶ last byte sent ─▶ finished
+//!  request ─▶ node ─▶ reply ─▶ answered ─▶ SendBuffer::follow ─▶ last byte sent ─▶ finished
 //!                               │                                               │
 //!                   kept for MONITOR, until             kept for TRACE, if the request is
 //!                   the next one takes it               slow or has the flag EXPLAIN

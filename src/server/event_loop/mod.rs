@@ -737,7 +737,7 @@ impl EventLoop {
         self.cx.records.answered(origin.conn, &client.caller, &record);
 
         // The reply to a call of etcd's API is encoded later, if at all.
-        if record.reply_bytes == 0 || !client.connection.output_mut().follow(&record) {
+        if record.reply_bytes == 0 || !client.followed.add(client.connection.output(), &record) {
             self.cx.records.finished(origin.conn, &client.caller, &record);
         }
         self.cx.counters.replies += 1;

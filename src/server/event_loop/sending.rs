@@ -78,7 +78,7 @@ fn send(cx: &mut Context, clients: &mut Clients, key: ClientKey, batched: io::Re
         client.connection.taken(cx.now);
     }
     if sent > 0 {
-        client.connection.output_mut().each_replied(cx.clock.now(), |record| {
+        client.followed.each_sent(client.connection.output(), cx.clock.now(), |record| {
             cx.service.node_mut().stages_mut().record(Stage::Flush, record.path.of(Stage::Flush));
             cx.records.finished(key.number(), &client.caller, record);
         });

@@ -12,6 +12,7 @@ pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: Clien
     clients.identify(cx, key);
     let client = &mut clients[key];
     client.usage.sample(cx.now);
+    client.followed.trim();
     let address = client.caller.address;
 
     if let Some(since) = client.lingering {

@@ -5,7 +5,7 @@
 //! settings or calls at once, and any such byte ends the connection.
 
 use super::{Http2, Transport};
-use crate::clients::output::Output;
+use crate::clients::send_buffer::SendBuffer;
 use beachdb_base::Nanos;
 use beachdb_etcd::{Calls, NodePort};
 
@@ -35,7 +35,7 @@ impl Transport for DeferredHandshake {
 
     fn receive(&mut self, _: Nanos, _: &mut Calls, _: &dyn NodePort) {}
 
-    fn send(&mut self, _: &mut Calls, output: &mut Output) {
+    fn send(&mut self, _: &mut Calls, output: &mut SendBuffer) {
         if matches!(self, Self::Leaving) {
             output.extend(&[SETTINGS, GOAWAY].concat());
             *self = Self::Ended;

@@ -7,7 +7,7 @@
 
 use super::Transport;
 use super::websocket::{Handshake, WebSocket, write_close};
-use crate::clients::output::Output;
+use crate::clients::send_buffer::SendBuffer;
 use crate::net::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
@@ -57,7 +57,7 @@ pub(super) struct Http1 {
     content_type: &'static str,
     reading: Reading,
     writing: Writing,
-    /// Output that belongs to no call: `100 Continue`, or a refusal.
+    /// SendBuffer that belongs to no call: `100 Continue`, or a refusal.
     own: Vec<u8>,
     /// The client uses HTTP/1.0, which has no chunks.
     is_old: bool,
@@ -226,7 +226,7 @@ impl Transport for Http1 {
         }
     }
 
-    fn send(&mut self, calls: &mut Calls, output: &mut Output) {
+    fn send(&mut self, calls: &mut Calls, output: &mut SendBuffer) {
         output.append(|out| {
             out.append(&mut self.own);
             while let Some((_, next)) = calls.take_output() {

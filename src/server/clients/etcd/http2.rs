@@ -14,7 +14,7 @@ use super::Transport;
 use super::authority::AuthorityFilter;
 use super::frames::ResetCounter;
 use super::peer::Peer;
-use crate::clients::output::Output;
+use crate::clients::send_buffer::SendBuffer;
 use beachdb_base::Nanos;
 use beachdb_base::limits::{CONNECTION_OUTPUT_SOFT_BYTES, SMALL_READ_BYTES};
 use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Status};
@@ -66,7 +66,7 @@ struct Buffers {
     resets: ResetCounter,
     /// The protocol errors that the server has not counted yet.
     protocol_errors: u64,
-    output: Output,
+    output: SendBuffer,
     /// `h2` has more to write than `output` takes.
     is_full: bool,
     /// The connection ends, so `h2` may not get another step.
@@ -530,7 +530,7 @@ impl Transport for Http2 {
         }
     }
 
-    fn send(&mut self, calls: &mut Calls, output: &mut Output) {
+    fn send(&mut self, calls: &mut Calls, output: &mut SendBuffer) {
         let total = Rc::clone(&self.blocked_bytes);
         while let Some((id, first)) = calls.take_output() {
             // Most calls end with their only message.

@@ -1,4 +1,4 @@
-//! The unsent replies of one connection.
+//! [`SendBuffer`]: the unsent replies of one connection.
 //!
 //! ```text
 //! front ─▶ [64 KiB][64 KiB]…[tail being filled]
@@ -9,22 +9,11 @@
 //! is neither copied to grow nor kept once a part of it is sent. One vectored write sends up to
 //! [`MAX_SLICES`] chunks.
 //!
-//! Bytes are sent in the order in which they were appended. A reply is therefore sent when the
-//! total of sent bytes reaches the reply's end position. Refusals and text help count in these
-//! positions, although no request is tracked for them.
-//!
 //! Invariants: `len` is the number of unsent bytes; `sent` counts inside the front chunk; no empty
-//! chunk is queued. The caller enforces the limits, with [`Output::len`].
+//! chunk is queued. The caller enforces the limits, with [`SendBuffer::len`].
 
-use crate::clients::request_records::RequestRecord;
-use beachdb_base::Nanos;
-use beachdb_base::trace::Stage;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
-
-/// Most unread replies of one connection whose time is measured until the last byte is sent. For
-/// further replies the measurement ends when they are ready to be sent.
-const MAX_FOLLOWED_REPLIES: usize = 128;
 
 /// A tail this long becomes a chunk.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -35,19 +24,16 @@ const KEEP_BYTES: usize = 16 << 10;
 
 /// Unsent bytes, in order.
 #[derive(Debug, Default)]
-pub struct Output {
+pub struct SendBuffer {
     chunks: VecDeque<Vec<u8>>,
     tail: Vec<u8>,
     sent: usize,
     len: usize,
     /// Bytes sent since the connection was last idle.
     total_sent: u64,
-    /// The requests whose replies are not fully sent, each with the value of `total_sent` at the
-    /// end of its reply.
-    followed: VecDeque<(u64, RequestRecord)>,
 }
 
-impl Output {
+impl SendBuffer {
     /// Unsent bytes.
     pub const fn len(&self) -> usize {
         self.len
@@ -57,6 +43,11 @@ impl Output {
     /// be one large reply.
     pub const fn held_bytes(&self) -> usize {
         self.len + self.sent
+    }
+
+    /// The bytes that were sent since the last [trim](SendBuffer::trim).
+    pub const fn total_sent(&self) -> u64 {
+        self.total_sent
     }
 
     /// Whether everything was sent.
@@ -124,27 +115,6 @@ impl Output {
         Ok(true)
     }
 
-    /// Tracks the request whose reply was appended last. Returns false if `MAX_FOLLOWED_REPLIES`
-    /// requests are tracked already.
-    pub fn follow(&mut self, request: &RequestRecord) -> bool {
-        let has_room = self.followed.len() < MAX_FOLLOWED_REPLIES;
-        if has_room {
-            self.followed.push_back((self.total_sent + self.len as u64, *request));
-        }
-        has_room
-    }
-
-    /// Calls `finish` with each followed request whose reply was sent since the last call. Its time
-    /// ends `at` this moment.
-    pub(crate) fn each_replied(&mut self, at: Nanos, mut finish: impl FnMut(&RequestRecord)) {
-        let sent = self.followed.partition_point(|(end, _)| *end <= self.total_sent);
-        for (_, request) in self.followed.range_mut(..sent) {
-            request.path.until(Stage::Flush, at);
-            finish(request);
-        }
-        self.followed.drain(..sent);
-    }
-
     /// Gives back memory that an idle connection does not need.
     pub fn trim(&mut self) {
         if self.len == 0 {
@@ -198,7 +168,7 @@ mod tests {
         let sizes = [0, 10, KEEP_BYTES + 1, CHUNK_BYTES, 2 * CHUNK_BYTES + 7];
         for (own, more) in sizes.into_iter().flat_map(|own| sizes.map(|more| (own, more))) {
             let all: Vec<u8> = (0..own + more).map(|n| (n % 251) as u8).collect();
-            let [mut output, mut other] = [(); 2].map(|()| Output::default());
+            let [mut output, mut other] = [(); 2].map(|()| SendBuffer::default());
             output.extend(&all[..own]);
             output.advance(own / 2);
             other.extend(&all[own..]);
@@ -208,8 +178,6 @@ mod tests {
             assert!(sent == all[own / 2..], "{own} and {more}");
         }
     }
-    use beachdb_base::breakdown::Breakdown;
-    use beachdb_proto::{Opcode, Response};
 
     /// Takes `each` bytes a call and would block after `room` bytes.
     struct Narrow {
@@ -236,7 +204,7 @@ mod tests {
     #[test]
     fn every_byte_is_sent_once_and_in_order_however_narrow_the_socket() {
         for each in [1_000, 65_536, 100_001, 1 << 20] {
-            let mut output = Output::default();
+            let mut output = SendBuffer::default();
             let mut expected = Vec::new();
             let mut to = Narrow { each, room: 0, got: Vec::new() };
             for round in 0..40_u32 {
@@ -256,7 +224,7 @@ mod tests {
 
     #[test]
     fn memory_of_a_backlog_is_given_back_when_it_is_sent() {
-        let mut output = Output::default();
+        let mut output = SendBuffer::default();
         for _ in 0..100 {
             output.append(|out| out.resize(out.len() + 30_000, 7));
         }
@@ -270,7 +238,7 @@ mod tests {
 
     #[test]
     fn large_reply_is_held_until_all_of_it_is_sent() {
-        let mut output = Output::default();
+        let mut output = SendBuffer::default();
         output.append(|out| out.resize(1 << 20, 7));
         output
             .write_to(&mut Narrow { each: 1 << 20, room: (1 << 20) - 1, got: Vec::new() })
@@ -278,42 +246,5 @@ mod tests {
         assert_eq!((output.len(), output.held_bytes()), (1, 1 << 20));
         output.write_to(&mut io::sink()).unwrap();
         assert_eq!(output.held_bytes(), 0);
-    }
-
-    #[test]
-    fn a_reply_is_out_when_its_last_byte_is() {
-        let mut output = Output::default();
-        let request = |id, at| {
-            let path = Breakdown::begun(Nanos(at), 0);
-            RequestRecord::new(id, Opcode::Ping, &Response::Pong.into(), path)
-        };
-        let follow = |output: &mut Output, bytes: usize, request: RequestRecord| {
-            output.append(|out| out.resize(out.len() + bytes, 7));
-            assert!(output.follow(&request));
-        };
-        let out = |output: &mut Output, room: usize, at: u64| {
-            let mut out = Vec::new();
-            output.write_to(&mut Narrow { each: room, room, got: Vec::new() }).unwrap();
-            output.each_replied(Nanos(at), |request| {
-                out.push((request.request_id, request.path.of(Stage::Flush), request.path.total()));
-            });
-            out
-        };
-        follow(&mut output, 10, request(1, 1));
-        // Between the two replies, the connection writes 5 bytes that belong to no request.
-        output.append(|out| out.extend_from_slice(b"hello"));
-        follow(&mut output, 20, request(2, 2));
-        assert_eq!(out(&mut output, 9, 50), []);
-        assert_eq!(out(&mut output, 1, 60), [(1, 59, 59)]);
-        assert_eq!(out(&mut output, 25, 70), [(2, 68, 68)]);
-        // One write may take many, and a part of the next one.
-        (3..=5).for_each(|id| follow(&mut output, 10, request(id, 70)));
-        assert_eq!(out(&mut output, 29, 80), [(3, 10, 10), (4, 10, 10)]);
-        assert_eq!(out(&mut output, 1, 90), [(5, 20, 20)]);
-        output.trim();
-        assert_eq!(output.followed.capacity(), 0);
-        // The number of tracked requests is limited if the client does not read.
-        (0..MAX_FOLLOWED_REPLIES as u64).for_each(|id| follow(&mut output, 1, request(id, 90)));
-        assert!(!output.follow(&request(6, 90)));
     }
 }
