@@ -34,10 +34,10 @@ use std::path::{Path, PathBuf};
 /// instead, and whether the rule holds for test code too.
 const WORLD: [(&str, &[&str], &str, bool); 18] = [
     ("mio", &["server::net"], "use env::net::Network", true),
-    ("h2", &["server"], "only the server speaks HTTP/2", true),
+    ("h2", &["etcd::transport"], "only etcd's API uses HTTP/2", true),
     (
         "tokio",
-        &["server::clients::etcd", "client::aio"],
+        &["etcd::transport", "client::aio"],
         "the server has no runtime, and uses only the traits through which h2 reads and writes",
         true,
     ),

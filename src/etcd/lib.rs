@@ -11,14 +11,14 @@
 //! |---|---|
 //! | [`messages`] | etcd's messages, as protobuf and as JSON |
 //! | `json` | the JSON form of a field |
+//! | `transport` | [`EtcdPort`]: gRPC, JSON over HTTP/1.1, and WebSockets, without a socket |
 //! | `route` | maps an HTTP request to a call, or refuses it |
 //! | `codec` | where the messages of a body begin and end |
 //! | `status` | etcd's errors |
-//! | `calls` | [`Calls`]: the calls of one connection, and their tasks |
+//! | `calls` | `Calls`: the calls of one connection, and their tasks |
 //! | `call` | what a task can wait for |
 //! | `ask` | what a task can ask of the node |
 //! | `memory` | how much the tasks of all connections may keep |
-//! | `response_memory` | counts the responses that HTTP/2 has not written yet |
 //! | `port` | the interface to the node |
 //! | `outage` | calls at a node that is starting or has no leader |
 //! | `timeout` | the time limit that a client sets for a call that waits |
@@ -38,7 +38,7 @@
 //! A *revision* is a sequence number, and every call of the service KV is one transaction. The node
 //! therefore applies its rights, limits, and deadlines to these calls as to all other requests.
 //!
-//! A task is an `async fn`, because one call may need several requests. [`Calls`] polls a task
+//! A task is an `async fn`, because one call may need several requests. `Calls` polls a task
 //! when its reply has arrived. There is no runtime and no thread, so the same inputs give the same
 //! outputs.
 //!
@@ -68,7 +68,6 @@ mod outage;
 mod port;
 mod probe;
 mod range;
-mod response_memory;
 mod roles;
 mod route;
 mod scratch;
@@ -78,28 +77,33 @@ mod status;
 mod testing;
 mod timeout;
 mod token;
+mod transport;
 mod users;
 mod version;
 mod watch;
 
 pub use bolt::Source;
 pub use call::CallId;
-pub use calls::{Calls, NodeView, Output};
-pub use codec::{Codec, Rope};
-pub use deflection::{Availability, DEFLECTED};
+pub use calls::NodeView;
+pub(crate) use calls::{Calls, Output};
+pub(crate) use codec::{Codec, Rope};
+pub use deflection::Availability;
 pub use encoded_events::EncodedEvents;
 pub use memory::NodeMemory;
 pub use observer::WatchFigure;
 pub use observer::{CallObserver, GrpcMethod};
 pub use port::{Api, ApiSettings, NodePort};
 pub use probe::{Condition, Probe, ReadFailures};
-pub use response_memory::{Counted, SharedValues};
-pub use route::{Head, Opening, Refusal, host_name, is_browser, is_etcd_path, route};
+pub(crate) use route::{Head, Opening, Refusal};
+pub use route::{host_name, is_browser};
 pub use scratch::{ScratchFile, ScratchJob};
 pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};
 pub use snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wal};
 pub use status::{Code, Status};
 pub use token::LoginInputs;
+pub use transport::response_memory::SharedValues;
+pub use transport::send_buffer::SendBuffer;
+pub use transport::{EtcdPort, http_framing};
 pub use version::Version;
 
 /// The version of etcd that BeachDB reports by default. Clients choose their features by it.

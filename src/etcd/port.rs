@@ -66,7 +66,7 @@ pub trait NodePort {
     /// The memory of all connections; `None` if it has no limit.
     fn memory(&self) -> Option<NodeMemory>;
 
-    /// Sends a command. Its reply comes through [`Calls::deliver`](crate::Calls::deliver).
+    /// Sends a command. Its reply comes through [`EtcdPort::deliver`](crate::EtcdPort::deliver).
     fn submit(&mut self, command: Command<'_>);
     /// Makes the node answer a watch now, even without a change.
     fn end_wait(&mut self, id: u64);

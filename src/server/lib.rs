@@ -8,12 +8,12 @@
 //! | `daemon` | The start and the end of the process, with one loop for each region |
 //! | `embedded` | [`Server`]: the same loops inside another program |
 //! | `event_loop` | The loop: turns, fairness, limits, timers, signals |
-//! | `clients` | A client `connection`, the transports of etcd's API, logins, request records |
+//! | `clients` | A client `connection`, logins, request records |
 //! | `peers` | The links to the other nodes, and the messages on them |
 //! | `offline` | The commands `health`, `recover`, `rejoin`, and `restore`; `etcd_dir` |
 //! | `settings` | The `config`, `etcd_flags`, and the reload after SIGHUP |
 //! | `observation` | The log, `metrics`, the HTTP port, and the flight recorder |
-//! | `net` | The real network on mio, listeners, `tls_config`, and HTTP/1.1 framing |
+//! | `net` | The real network on mio, listeners, and `tls_config` |
 //! | `stepping` | Lets the simulator run the server on its own system |
 //!
 //! Architecture invariant: only this crate uses mio, and only this crate and the crate `client` use

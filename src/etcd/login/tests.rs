@@ -78,7 +78,7 @@ fn run(calls: &mut Calls, node: &mut Node) {
 
 fn open(node: &mut Node) -> (Calls, CallId) {
     let mut calls = Calls::default();
-    let id = calls.open(Nanos::ZERO, route(&KeepAlive, &node.port()).unwrap());
+    let id = calls.open(Nanos::ZERO, route::route(&KeepAlive, &node.port()).unwrap());
     run(&mut calls, node);
     (calls, id)
 }

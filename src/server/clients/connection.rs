@@ -27,10 +27,8 @@
 mod input;
 mod text;
 
-use crate::clients::etcd::EtcdPort;
 use crate::clients::host::{Host, LoginStep, Receipt};
 use crate::clients::in_flight::{InFlight, Unanswered};
-use crate::clients::send_buffer::SendBuffer;
 use beachdb_base::Nanos;
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
@@ -38,6 +36,8 @@ use beachdb_base::limits::{
 };
 use beachdb_etcd::Availability;
 use beachdb_etcd::CallId;
+use beachdb_etcd::EtcdPort;
+use beachdb_etcd::SendBuffer;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FLAG_EXPLAIN, FrameHeader, HEADER_BYTES};
 use beachdb_proto::response::encode_connection_error;
 use beachdb_proto::{

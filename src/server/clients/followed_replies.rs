@@ -5,9 +5,9 @@
 //! positions, although no request is tracked for them.
 
 use crate::clients::request_records::RequestRecord;
-use crate::clients::send_buffer::SendBuffer;
 use beachdb_base::Nanos;
 use beachdb_base::trace::Stage;
+use beachdb_etcd::SendBuffer;
 use std::collections::VecDeque;
 
 /// Most unread replies of one connection whose time is measured until the last byte is sent. For

@@ -1,7 +1,6 @@
-//! Sockets, TLS, and HTTP framing, for all ports. This module knows no requests.
+//! Sockets and TLS for all ports. This module knows no requests.
 
 pub mod accept;
-pub mod http_framing;
 pub mod listeners;
 pub mod os_network;
 mod socket_batch;

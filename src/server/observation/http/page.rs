@@ -2,8 +2,8 @@
 
 use super::Pages;
 use super::request::{self, Persists, Refusal, Request};
-use crate::net::http_framing::write_head;
 use crate::observation::metrics::CONTENT_TYPE;
+use beachdb_etcd::http_framing::write_head;
 use beachdb_etcd::{Probe, ReadFailures};
 use beachdb_page::files;
 use http::StatusCode;

@@ -14,8 +14,8 @@
 //! client waits for `100 Continue`, or if the request exceeds [`MAX_HTTP_REQUEST_BYTES`], the port
 //! replies at once and closes the connection.
 
-use crate::net::http_framing::{Body, FramingError, Head, MAX_FIELDS, Syntax, field_space};
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
+use beachdb_etcd::http_framing::{Body, FramingError, Head, MAX_FIELDS, Syntax, field_space};
 use httparse::Error;
 
 /// Longest request line on the HTTP port; a longer one is answered 414.

@@ -7,11 +7,12 @@
 
 use super::Transport;
 use super::websocket::{Handshake, WebSocket, write_close};
-use crate::clients::send_buffer::SendBuffer;
-use crate::net::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
+use crate::SendBuffer;
+use crate::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
+use crate::route::route;
+use crate::{CallId, Calls, Codec, NodePort, Refusal};
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::{self as etcd, CallId, Calls, Codec, NodePort, Refusal, route};
 use bytes::{Buf, BytesMut};
 
 /// The most bytes of a request's head, of a chunk's size line, and of later requests that wait for
@@ -71,7 +72,7 @@ pub(super) struct Http1 {
     websocket: Option<WebSocket>,
 }
 
-impl etcd::Head for Head<'_, '_> {
+impl crate::Head for Head<'_, '_> {
     fn method(&self) -> &str {
         self.method()
     }
@@ -91,7 +92,7 @@ impl etcd::Head for Head<'_, '_> {
 }
 
 /// Whether the first header with this name has this value.
-fn has_header(head: &impl etcd::Head, name: &str, value: &str) -> bool {
+fn has_header(head: &impl crate::Head, name: &str, value: &str) -> bool {
     head.header(name).is_some_and(|found| found.eq_ignore_ascii_case(value))
 }
 
@@ -239,13 +240,13 @@ impl Transport for Http1 {
                             continue;
                         }
                     }
-                    etcd::Output::Message(bytes) => {
+                    crate::Output::Message(bytes) => {
                         self.chunk(&bytes.joined(), out);
                         self.waits_for_room = true;
                         continue;
                     }
-                    etcd::Output::End(_) => self.chunk(&[], out),
-                    etcd::Output::Whole(status, body) => {
+                    crate::Output::End(_) => self.chunk(&[], out),
+                    crate::Output::Whole(status, body) => {
                         self.whole(status, self.content_type, &body, out)
                     }
                 }

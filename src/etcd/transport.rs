@@ -5,8 +5,7 @@
 //!  bytes ◀─ `http2` or `http1` ◀─ Calls ◀─ replies
 //! ```
 //!
-//! The transports know where requests and responses begin and end. [`beachdb_etcd`] knows what they
-//! mean.
+//! The transports know where requests and responses begin and end. [`Calls`] knows what they mean.
 //!
 //! Invariants:
 //! - Work happens only in [`EtcdPort::drive`], so the loop's budgets apply. A reply only makes the
@@ -19,13 +18,17 @@ mod deferred_handshake;
 mod frames;
 mod http1;
 mod http2;
+pub mod http_framing;
 mod peer;
+pub(crate) mod response_memory;
+pub(crate) mod send_buffer;
 mod websocket;
 
-use crate::clients::send_buffer::SendBuffer;
+use crate::SendBuffer;
+use crate::route::is_etcd_path;
+use crate::{Api, CallId, Calls, NodePort};
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::{Api, CallId, Calls, NodePort, is_etcd_path};
 use beachdb_proto::Reply;
 use deferred_handshake::DeferredHandshake;
 use http1::Http1;
@@ -124,6 +127,7 @@ impl EtcdPort {
         self.transport = Box::new(DeferredHandshake::Waiting(0));
     }
 
+    /// Continues the handshake, because the node serves again.
     pub fn release(&mut self) {
         if let Some(http2) = self.transport.released() {
             self.transport = Box::new(http2);

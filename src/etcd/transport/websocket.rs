@@ -6,9 +6,9 @@
 //! `tungstenite` encodes and decodes the frame headers. Its message buffers are not used, because
 //! their memory could not be counted. A payload is passed to the call as it arrives.
 
-use crate::net::http_framing::write_head;
+use crate::http_framing::write_head;
+use crate::{CallId, Calls, Refusal};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use beachdb_etcd::{self as etcd, CallId, Calls, Refusal};
 use bytes::{Buf, BytesMut};
 use ring::digest;
 use std::io::Cursor;
@@ -26,7 +26,7 @@ const BAD_HANDSHAKE: Refusal = Refusal {
 /// The head of a handshake, presented as that of the POST which it replaces.
 pub(super) struct Handshake<'a, H>(&'a H);
 
-impl<'a, H: etcd::Head> Handshake<'a, H> {
+impl<'a, H: crate::Head> Handshake<'a, H> {
     /// Returns `None` if the request does not ask for a WebSocket.
     pub fn of(head: &'a H) -> Option<Self> {
         head.header("upgrade")?.eq_ignore_ascii_case("websocket").then_some(Self(head))
@@ -41,7 +41,7 @@ impl<'a, H: etcd::Head> Handshake<'a, H> {
     /// because the port serves none. A name does not count, because DNS could have changed it.
     fn is_own_origin(&self, origin: &str) -> bool {
         let Some(("http" | "https", address)) = origin.split_once("://") else { return false };
-        self.0.header("host") == Some(address) && etcd::host_name(address).is_none()
+        self.0.header("host") == Some(address) && crate::host_name(address).is_none()
     }
 
     /// Appends the response that opens the WebSocket.
@@ -62,7 +62,7 @@ impl<'a, H: etcd::Head> Handshake<'a, H> {
     }
 }
 
-impl<H: etcd::Head> etcd::Head for Handshake<'_, H> {
+impl<H: crate::Head> crate::Head for Handshake<'_, H> {
     fn method(&self) -> &str {
         "POST"
     }
@@ -145,11 +145,11 @@ impl WebSocket {
 
     /// Appends a part of the call's output, and returns whether the call has ended. A newline ends
     /// a response, and is not sent.
-    pub fn send(&mut self, output: &etcd::Output, out: &mut Vec<u8>) -> bool {
+    pub fn send(&mut self, output: &crate::Output, out: &mut Vec<u8>) -> bool {
         let (bytes, is_last): (&[u8], _) = match output {
-            etcd::Output::Message(bytes) => (&bytes.joined(), false),
-            etcd::Output::Whole(_, bytes) => (bytes, true),
-            etcd::Output::End(_) => (&[], true),
+            crate::Output::Message(bytes) => (&bytes.joined(), false),
+            crate::Output::Whole(_, bytes) => (bytes, true),
+            crate::Output::End(_) => (&[], true),
         };
         let line = bytes.strip_suffix(b"\n");
         let is_final = line.is_some() || is_last;

@@ -51,7 +51,7 @@ impl SharedValues {
 
 /// Bytes of a response. The whole response is counted until `h2` has written or dropped all parts.
 #[derive(Debug, Default)]
-pub struct Counted(Rope, Option<Rc<Charge>>);
+pub(super) struct Counted(Rope, Option<Rc<Charge>>);
 
 /// A share of the memory of a connection's responses.
 #[derive(Debug)]

@@ -14,11 +14,13 @@ use super::Transport;
 use super::authority::AuthorityFilter;
 use super::frames::ResetCounter;
 use super::peer::Peer;
-use crate::clients::send_buffer::SendBuffer;
+use super::response_memory::{Counted, SharedValues};
+use crate::NodePort;
+use crate::SendBuffer;
+use crate::route::route;
+use crate::{CallId, Calls, Codec, Head, Opening, Status};
 use beachdb_base::Nanos;
 use beachdb_base::limits::{CONNECTION_OUTPUT_SOFT_BYTES, SMALL_READ_BYTES};
-use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Status};
-use beachdb_etcd::{Counted, NodePort, SharedValues, route};
 use bytes::{Buf, BytesMut};
 use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
@@ -261,7 +263,7 @@ fn head(status: u16, content_type: &'static str) -> http::Response<()> {
 
 fn add_status(headers: &mut HeaderMap, status: &Status) {
     let code = match status.code {
-        etcd::Code::Ok => const { HeaderValue::from_static("0") },
+        crate::Code::Ok => const { HeaderValue::from_static("0") },
         code => HeaderValue::from(code as u16),
     };
     headers.insert(const { HeaderName::from_static("grpc-status") }, code);
@@ -273,14 +275,14 @@ fn add_status(headers: &mut HeaderMap, status: &Status) {
 
 impl Stream {
     /// Takes an output of its call.
-    fn add(&mut self, output: etcd::Output, total: &Rc<Cell<usize>>) -> Result<(), h2::Error> {
+    fn add(&mut self, output: crate::Output, total: &Rc<Cell<usize>>) -> Result<(), h2::Error> {
         let (status, bytes) = match output {
-            etcd::Output::End(status) => {
+            crate::Output::End(status) => {
                 self.end = Some(status);
                 return Ok(());
             }
-            etcd::Output::Message(bytes) => (200, bytes),
-            etcd::Output::Whole((status, _), bytes) => {
+            crate::Output::Message(bytes) => (200, bytes),
+            crate::Output::Whole((status, _), bytes) => {
                 self.end = Some(Status::OK);
                 (status, bytes.into())
             }
@@ -343,7 +345,7 @@ impl Stream {
                 add_status(&mut trailers, status);
                 body.send_trailers(trailers)?;
             }
-            (None, _) if *status == etcd::DEFLECTED => {
+            (None, _) if *status == crate::deflection::DEFLECTED => {
                 self.reply.send_reset(Reason::REFUSED_STREAM);
             }
             (None, _) => {

@@ -36,12 +36,16 @@ pub enum Syntax {
 /// The reason why the end of a body cannot be found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FramingError {
+    /// `Content-Length` is malformed.
     #[error("the Content-Length is not a number")]
     BadLength,
+    /// The head has two lengths, or a coding that HTTP/1.0 lacks.
     #[error("the length of the request body is ambiguous")]
     AmbiguousLength,
+    /// `Transfer-Encoding` is not `chunked`.
     #[error("the only supported transfer coding is chunked")]
     UnknownCoding,
+    /// A chunk or a trailer is malformed.
     #[error("the request body is not chunked as its header says")]
     BadChunk,
 }
@@ -50,6 +54,7 @@ pub enum FramingError {
 pub struct Head<'h, 'b>(httparse::Request<'h, 'b>);
 
 impl<'h, 'b> Head<'h, 'b> {
+    /// An empty head that keeps its fields in this [space](field_space).
     pub fn new(fields: &'h mut [Header<'b>]) -> Self {
         Self(httparse::Request::new(fields))
     }
@@ -64,6 +69,7 @@ impl<'h, 'b> Head<'h, 'b> {
         self.0.method.unwrap_or_default()
     }
 
+    /// The target as the client has sent it, with any query.
     pub fn target(&self) -> &'b str {
         self.0.path.unwrap_or_default()
     }
@@ -153,6 +159,7 @@ pub struct Body {
 }
 
 impl Body {
+    /// Whether the last part has been decoded.
     pub fn is_complete(&self) -> bool {
         self.state == State::Complete
     }

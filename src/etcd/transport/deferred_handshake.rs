@@ -5,9 +5,9 @@
 //! settings or calls at once, and any such byte ends the connection.
 
 use super::{Http2, Transport};
-use crate::clients::send_buffer::SendBuffer;
+use crate::SendBuffer;
+use crate::{Calls, NodePort};
 use beachdb_base::Nanos;
-use beachdb_etcd::{Calls, NodePort};
 
 /// The preface of HTTP/2, and a SETTINGS frame without settings.
 const GO_OPENING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
