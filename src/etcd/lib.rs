@@ -10,6 +10,7 @@
 //! | module | what |
 //! |---|---|
 //! | [`messages`] | etcd's messages, as protobuf and as JSON |
+//! | [`flags`] | etcd's flags, variables, and config file |
 //! | `json` | the JSON form of a field |
 //! | `transport` | [`EtcdPort`]: gRPC, JSON over HTTP/1.1, and WebSockets, without a socket |
 //! | `route` | maps an HTTP request to a call, or refuses it |
@@ -55,6 +56,7 @@ mod deflection;
 mod election;
 mod encoded_events;
 mod events;
+pub mod flags;
 mod health;
 mod json;
 mod kv;

@@ -6,16 +6,14 @@
 //!  beachd COMMAND … -- FLAGS…     ─┘      └─ `table` ─┘
 //! ```
 //!
+//! [`beachdb_etcd::flags`] has the syntax of the flags, and their table.
+//!
 //! | Module | Content |
 //! |---|---|
-//! | `table` | Every flag of etcd, and whether it is translated, ignored, or refused |
-//! | `ignored` | The ignored flags, with their reasons |
-//! | `flags` | Reads flags and variables with the syntax of Go |
 //! | `words` | The settings that result from the flags |
 //! | `members` | The flags of the membership, which the start plan interprets |
 //! | `ports`, `urls` | The sockets, and their certificates |
-//! | `config_file`, `yaml` | Read `--config-file` |
-//! | `excerpt` | Shortens and escapes the text that a message quotes |
+//! | `config_file` | Loads `--config-file` |
 //! | `etcdutl` | The arguments of `etcdutl snapshot restore` |
 //! | `advice` | The reverse translation, for messages |
 //!
@@ -27,17 +25,12 @@
 mod advice;
 mod config_file;
 mod etcdutl;
-mod excerpt;
-mod flags;
-mod ignored;
 mod members;
 mod ports;
-mod table;
 #[cfg(test)]
 mod tests;
 mod urls;
 mod words;
-mod yaml;
 
 pub(crate) use advice::with_etcd_flags;
 pub(crate) use members::{Entry, MemberFlags};
@@ -45,11 +38,11 @@ pub(crate) use members::{Entry, MemberFlags};
 use crate::settings::config::{FORCED, TRANSLATED, settings};
 use beachdb_env::Disk;
 use beachdb_etcd::ETCD_VERSION;
+use beachdb_etcd::flags::table::{self, Rule};
+use beachdb_etcd::flags::{self, Flags, Reading};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use flags::{Flags, Reading};
 use std::ffi::OsString;
 use std::path::Path;
-use table::Rule;
 
 /// The commands that take etcd's flags after `--`.
 const COMMANDS: [&str; 3] = ["restore", "check-config", "print-config"];
@@ -95,7 +88,7 @@ impl CommandLine {
     pub fn reword(&self, message: &dyn ToString) -> String {
         let mut message = message.to_string();
         if self.needs_escapes() {
-            message = excerpt::of_message(&message, self.has_controls);
+            message = flags::of_message(&message, self.has_controls);
         }
         if self.is_etcd { with_etcd_flags(&message) } else { message }
     }
@@ -139,18 +132,19 @@ pub fn translate(
             has_controls: false,
         });
     };
-    let mut flags = match Flags::read(of_etcd, variables.clone(), disk) {
-        Reading::Flags(flags) => flags,
-        Reading::Help => return Invocation::Print(table::help()),
-        Reading::Version => {
-            let own = beachdb_version::TEXT;
-            let variable = settings::ETCD_VERSION.setting.variable;
-            let chosen =
-                variables.iter().find(|(name, value)| name == variable && !value.is_empty());
-            let version = chosen.and_then(|(_, value)| value.to_str()).unwrap_or(ETCD_VERSION);
-            return Invocation::Print(format!("etcd Version: {version}\nbeachd {own}\n"));
-        }
-    };
+    let mut flags =
+        match Flags::read(of_etcd, variables.clone(), |path| config_file::load(disk, path)) {
+            Reading::Flags(flags) => flags,
+            Reading::Help => return Invocation::Print(table::help()),
+            Reading::Version => {
+                let own = beachdb_version::TEXT;
+                let variable = settings::ETCD_VERSION.setting.variable;
+                let chosen =
+                    variables.iter().find(|(name, value)| name == variable && !value.is_empty());
+                let version = chosen.and_then(|(_, value)| value.to_str()).unwrap_or(ETCD_VERSION);
+                return Invocation::Print(format!("etcd Version: {version}\nbeachd {own}\n"));
+            }
+        };
     let mut settings = words::settings(&mut flags);
     let is_forced = flags.is_on("force-new-cluster") && own.is_empty();
     let mut warnings = std::mem::take(&mut flags.warnings);

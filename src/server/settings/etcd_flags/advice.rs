@@ -2,8 +2,8 @@
 //!
 //! The node writes its messages without knowing how it was started, so this happens at the edge.
 
-use super::table;
 use crate::settings::config::settings::ALL;
+use beachdb_etcd::flags::table;
 
 /// After one of these, the flags up to the end of the clause belong to another command.
 const COMMANDS: [&str; 7] = [

@@ -1,144 +1,42 @@
-//! Reads etcd's config file, which is YAML or JSON. Most keys have the names of flags.
+//! Loads etcd's config file, and keeps a member from leaving its data behind after an upgrade.
 //!
-//! etcd converts the YAML to JSON with sorted keys, and then matches them ignoring case. The
-//! rules for repeated keys follow from these two steps.
+//! Earlier versions ignored keys such as `Data-Dir` and `Name`, and never let `<<` override a key.
+//! With the same file, they may have used a different data directory.
 
-mod former_dir;
 #[cfg(test)]
 mod tests;
-mod values;
 
-use super::excerpt::{VALUE_BYTES, excerpt};
-use super::table;
-use super::yaml::{self, Node};
+use super::words::{DEFAULT_NAME, default_dir};
 use crate::settings::config::read_text;
+use beachdb_engine::db::NODE_FILE;
 use beachdb_env::Disk;
-use std::collections::BTreeSet;
-use std::path::Path;
+use beachdb_env::os::expand_home;
+use beachdb_etcd::flags::ConfigFile;
+use std::path::{PathBuf, absolute};
 
-const SECTIONS: [&str; 4] = [
-    "client-transport-security",
-    "peer-transport-security",
-    "discovery-config",
-    "discovery-config.client",
-];
+pub fn load(disk: &dyn Disk, path: &str) -> Result<ConfigFile, String> {
+    let text = read_text(path.as_ref(), disk).map_err(|error| error.to_string())?;
+    let file = ConfigFile::parse(&text)?;
+    let meant = data_dir(|flag| file.value(flag));
+    let former = data_dir(|flag| file.literal_value(flag));
 
-/// Earlier versions ignored other spellings of these keys. After an upgrade, a leftover one would
-/// split the cluster, or stop a member whose log is in its data directory.
-const LOWERCASE_ONLY: [&str; 2] = ["force-new-cluster", "wal-dir"];
-
-/// A later entry overrides an earlier one with the same flag.
-#[derive(Default)]
-pub struct Entry {
-    /// The key as the file spells it, with its section. It is safe to print.
-    pub key: String,
-    /// Empty if the key stands for no flag.
-    pub flag: String,
-    /// As the flag takes it.
-    pub value: String,
-}
-
-type Pairs<'a> = Vec<(&'a str, &'a Node)>;
-
-pub fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, String> {
-    let text = read_text(path, disk).map_err(|error| error.to_string())?;
-    let documents = yaml::documents(&text)?;
-    let Some((root, others)) = documents.split_first() else { return Ok(Vec::new()) };
-
-    let mut entries = Vec::new();
-    read_section("", root, &mut entries)?;
-    former_dir::check(disk, root, &entries)?;
-
-    // etcd uses only the first document, so the others are reported like an unknown key.
-    if others.iter().any(|other| !matches!(other, Node::Null)) {
-        entries
-            .push(Entry { key: "(all YAML documents after the first)".into(), ..Entry::default() });
+    let is_same = absolute(disk.real_path(&meant)).ok() == absolute(disk.real_path(&former)).ok();
+    if is_same || !disk.exists(&former.join(NODE_FILE)).unwrap_or(false) {
+        return Ok(file);
     }
-    Ok(entries)
+    Err(format!(
+        "the file selects the data directory {}, but an earlier version has read it differently, \
+         and has stored data in {}; end the file with `data-dir:` in lowercase, and the directory \
+         to use",
+        meant.display(),
+        former.display()
+    ))
 }
 
-/// `prefix` is empty, or the name of the section with a dot.
-fn read_section(prefix: &str, section: &Node, entries: &mut Vec<Entry>) -> Result<(), String> {
-    for (name, value) in pairs(section)? {
-        let key = excerpt(&format!("{prefix}{name}"), VALUE_BYTES);
-        if SECTIONS.contains(&&key.to_lowercase()[..]) {
-            read_section(&format!("{key}."), value, entries)?;
-            continue;
-        }
-
-        let flag = flag_of(&prefix.to_lowercase(), &name.to_lowercase());
-        match (table::find(&flag), value) {
-            (None, _) => entries.push(Entry { key, ..Entry::default() }),
-            _ if LOWERCASE_ONLY.contains(&&flag[..]) && name != flag => {
-                entries.push(Entry { key, ..Entry::default() });
-            }
-            // In Go, null leaves a setting as it is.
-            (Some(_), Node::Null) => {}
-            (Some(rule), _) => match values::for_flag(&flag, rule, value) {
-                // An empty key must not hide the discovery that a different section selects.
-                Some(value) if value.is_empty() && matches!(rule, table::Rule::Refused { .. }) => {
-                    entries.retain(|earlier| !earlier.key.eq_ignore_ascii_case(&key));
-                }
-                Some(value) => entries.push(Entry { key, flag, value }),
-                None => return Err(format!("{key}: expected a value or a list")),
-            },
-        }
-    }
-    Ok(())
-}
-
-fn flag_of(prefix: &str, name: &str) -> String {
-    match (prefix.strip_suffix("-transport-security."), name) {
-        (Some(side), "allowed-cn" | "allowed-hostname") => format!("{side}-cert-{name}"),
-        (Some("peer"), _) => format!("peer-{name}"),
-        _ if prefix.starts_with("discovery-config.") => format!("discovery-{name}"),
-        _ => name.to_owned(),
-    }
-}
-
-/// The entries of a mapping, in the order in which they take effect.
-fn pairs(mapping: &Node) -> Result<Pairs<'_>, String> {
-    let mut all = Vec::new();
-    merge(mapping, &mut all)?;
-
-    // A repeated key replaces the whole earlier value, even a section.
-    let mut keys = BTreeSet::new();
-    all.reverse();
-    all.retain(|(key, _)| keys.insert(*key));
-    all.reverse();
-
-    // Among the spellings of a key, the lowercase one sorts last, and so overrides the others.
-    let (mut capitalized, lowercase): (Pairs<'_>, Pairs<'_>) =
-        all.into_iter().partition(|(key, _)| key.contains(char::is_uppercase));
-    capitalized.sort_by_key(|(key, _)| *key);
-    Ok([capitalized, lowercase].concat())
-}
-
-/// Appends the entries of a mapping. As in Go, those of `<<` count as written in its place.
-fn merge<'a>(mapping: &'a Node, all: &mut Pairs<'a>) -> Result<(), String> {
-    for pair in written_pairs(mapping)? {
-        match pair {
-            // The first mapping of a list overrides the others.
-            ("<<", Node::List(list)) => list.iter().rev().try_for_each(|item| merge(item, all))?,
-            ("<<", other) => merge(other, all)?,
-            _ => all.push(pair),
-        }
-    }
-    Ok(())
-}
-
-fn written_pairs(mapping: &Node) -> Result<Pairs<'_>, String> {
-    const EXPECTED: &str = "expected lines of the form `name: value`";
-    let nodes = match mapping {
-        Node::Null => return Ok(Vec::new()),
-        Node::Mapping(nodes) => nodes,
-        _ => return Err(EXPECTED.into()),
-    };
-
-    let mut all = Vec::new();
-    for pair in nodes.chunks(2) {
-        let [Node::Plain(key) | Node::Text(key), value] = pair else { return Err(EXPECTED.into()) };
-        all.push((&**key, value));
-    }
-    Ok(all)
+fn data_dir(value_of: impl Fn(&str) -> Option<String>) -> PathBuf {
+    let given = |flag| value_of(flag).filter(|value| !value.is_empty());
+    let name = given("name").unwrap_or_else(|| DEFAULT_NAME.into());
+    let dir = given("data-dir").unwrap_or_else(|| default_dir(&name));
+    // The start reports a directory that cannot be read.
+    expand_home(dir.into()).unwrap_or_default()
 }

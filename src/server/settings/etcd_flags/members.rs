@@ -6,13 +6,13 @@
 //! A node's number is a hash of its first peer address, so all nodes compute the same numbers from
 //! `--initial-cluster`, and `etcdctl member add` can name the number in advance.
 
-use super::flags::Flags;
 use super::ports::DEFAULT_PEER_ADDRESS;
 use super::urls::Urls;
 use beachdb_base::NodeId;
 use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
 use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_etcd::flags::Flags;
 use serde::{Deserialize, Serialize};
 use std::net::ToSocketAddrs;
 

@@ -1,9 +1,8 @@
 //! The sockets of the three ports, and their certificates.
 
-use super::flags::Flags;
 use super::urls::Urls;
-use super::words::Settings;
 use crate::net::url::Url;
+use beachdb_etcd::flags::{Flags, Settings};
 
 const DEFAULT_CLIENT_ADDRESS: &str = "localhost:2379";
 pub const DEFAULT_PEER_ADDRESS: &str = "localhost:2380";

@@ -1,16 +1,13 @@
 //! The settings of `beachd` that result from etcd's flags, and from its defaults.
 
-use super::flags::Flags;
 use super::members::MemberFlags;
-use super::{ports, table};
+use super::ports;
 use crate::settings::config::MEMBER;
 use crate::settings::config::settings::items;
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_VALUE_BYTES};
 use beachdb_env::os::expand_home;
+use beachdb_etcd::flags::{Flags, Settings, table};
 use std::path::Path;
-
-/// Names of settings, with their values.
-pub type Settings = Vec<(&'static str, String)>;
 
 pub const DEFAULT_NAME: &str = "default";
 

@@ -2,20 +2,39 @@
 //!
 //! As in Go, a flag has one or two dashes, and the last of two equal flags counts. Its value
 //! follows `=`, or is the next word. A switch never takes the next word.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | [`table`] | Every flag of etcd, and whether it is translated, ignored, or refused |
+//! | `ignored` | The ignored flags, with their reasons |
+//! | `config_file`, `yaml` | Parse the text of `--config-file` |
+//! | `excerpt` | Shortens and escapes the text that a message quotes |
 
-use super::config_file;
-use super::excerpt::{REASON_BYTES, VALUE_BYTES, excerpt, of_message};
-use super::table::{self, Rule};
-use super::words::Settings;
+mod config_file;
+mod excerpt;
+mod ignored;
+pub mod table;
+mod yaml;
+
+pub use config_file::ConfigFile;
+pub use excerpt::of_message;
+
 use beachdb_base::nearest;
-use beachdb_env::Disk;
+use excerpt::{REASON_BYTES, VALUE_BYTES, excerpt};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use table::Rule;
+
+/// Names of settings of `beachd`, with their values.
+pub type Settings = Vec<(&'static str, String)>;
 
 /// The result of reading a command line.
 pub enum Reading {
+    /// The flags and variables.
     Flags(Flags),
+    /// It has `--help`.
     Help,
+    /// It has `--version`.
     Version,
 }
 
@@ -34,8 +53,10 @@ pub struct Flags {
     values: BTreeMap<String, Value>,
     /// Unknown variables and keys, and the values that a config file has replaced.
     dropped: Vec<String>,
+    /// Warnings for stderr, one sentence each.
     pub warnings: Vec<String>,
     problems: Vec<String>,
+    /// The values come from a config file.
     pub has_config_file: bool,
     /// A value contains a control character, such as a line break.
     pub has_controls: bool,
@@ -61,11 +82,12 @@ fn is_flag(word: &str) -> bool {
 }
 
 impl Flags {
-    /// Reads the variables first, so that a flag overrides its variable.
+    /// Reads the variables first, so that a flag overrides its variable. `load` reads the config
+    /// file with a given path.
     pub fn read(
         words: &[OsString],
         variables: impl IntoIterator<Item = (OsString, OsString)>,
-        disk: &dyn Disk,
+        load: impl FnOnce(&str) -> Result<ConfigFile, String>,
     ) -> Reading {
         let mut flags = Self::default();
         for (variable, value) in variables {
@@ -124,20 +146,19 @@ impl Flags {
                 }
             }
         }
-        flags.read_file(disk);
+        flags.read_file(load);
         flags.check();
         Reading::Flags(flags)
     }
 
     /// As in etcd, a config file replaces all flags and variables, and may have unknown keys.
-    fn read_file(&mut self, disk: &dyn Disk) {
-        let read = |path: &str| config_file::read(disk, path.as_ref());
-        let Some(entries) = self.parse("config-file", read) else { return };
+    fn read_file(&mut self, load: impl FnOnce(&str) -> Result<ConfigFile, String>) {
+        let Some(file) = self.parse("config-file", load) else { return };
         self.has_config_file = true;
         let replaced = std::mem::take(&mut self.values).into_values();
         self.dropped.extend(replaced.filter(|value| !value.is_used).map(|value| value.origin));
 
-        for config_file::Entry { key, flag, value } in entries {
+        for config_file::Entry { key, flag, value } in file.entries {
             match table::find(&flag) {
                 Some(rule) => self.set(&flag, rule, key, value),
                 None => self.dropped.push(key),

@@ -6,15 +6,30 @@ use super::ignored;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// It becomes these flags of `beachd`. A switch needs no value.
-    Translated { ours: &'static str, is_switch: bool },
+    Translated {
+        /// The flags, with their dashes.
+        ours: &'static str,
+        /// Whether etcd's flag is a boolean.
+        is_switch: bool,
+    },
     /// It is accepted with this warning, unless it has one of the `harmless` values.
-    Differs { harmless: &'static [&'static str], warning: &'static str },
-    /// It is safe to ignore. [`ignored`] gives the reason.
+    Differs {
+        /// The values that describe what BeachDB does.
+        harmless: &'static [&'static str],
+        /// How BeachDB differs.
+        warning: &'static str,
+    },
+    /// It is safe to ignore. [`help`] gives the reason.
     Ignored,
     /// Only its prefix is known. It is ignored with its own warning, because that may be unsafe.
     Unknown,
     /// Ignoring it would be unsafe, unless it is empty or has one of the `harmless` values.
-    Refused { harmless: &'static [&'static str], advice: &'static str },
+    Refused {
+        /// The values that describe what BeachDB does.
+        harmless: &'static [&'static str],
+        /// What to do instead.
+        advice: &'static str,
+    },
 }
 
 impl Rule {
