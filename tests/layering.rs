@@ -58,7 +58,7 @@ const WORLD: [(&str, &[&str], &str, bool); 18] = [
     ("std::time::SystemTime", &["env::os"], "use env::Clock", false),
     (
         "std::time::UNIX_EPOCH",
-        &["env::os", "server::observation::http::page"],
+        &["env::os", "server::http::page"],
         "use env::Clock",
         false,
     ),

@@ -10,9 +10,10 @@
 //! | `event_loop` | The loop: turns, fairness, limits, timers, signals |
 //! | `clients` | A client `connection`, logins, request records |
 //! | `peers` | The links to the other nodes, and the messages on them |
-//! | `offline` | The commands `health`, `recover`, `rejoin`, and `restore`; `etcd_dir` |
-//! | `settings` | The `config`, `etcd_flags`, and the reload after SIGHUP |
-//! | `observation` | The log, `metrics`, the HTTP port, and the flight recorder |
+//! | `commands` | The commands `health`, `recover`, `rejoin`, and `restore`; `etcd_dir` |
+//! | `config` | The `settings`, their translation from `etcd_flags`, and the reload after SIGHUP |
+//! | `http` | The HTTP port: probes, metrics, and the live page |
+//! | `observation` | The log, `metrics`, and the flight recorder |
 //! | `net` | The real network on mio, listeners, and `tls_config` |
 //! | `stepping` | Lets the simulator run the server on its own system |
 //!
@@ -21,14 +22,16 @@
 //! invalid, or if one of its own limits is reached.
 
 mod clients;
+mod commands;
+#[doc(hidden)]
+pub mod config;
 mod daemon;
 mod embedded;
 mod event_loop;
+mod http;
 mod net;
 mod observation;
-mod offline;
 mod peers;
-mod settings;
 mod stepping;
 #[doc(hidden)]
 pub mod testing;
@@ -39,20 +42,20 @@ pub use embedded::{EmbeddedError, Server, ServerConfig};
 #[doc(hidden)]
 pub use {
     clients::connection,
+    commands::pod::PodNode,
+    commands::{etcd_dir, health, recover, rejoin, restore},
+    config::etcd_flags,
+    config::process::{end_by_signals, fit_allocator, keep_files_from_others, keep_modes_of},
+    config::reload::Reloader,
+    config::{Cli, Config, ConfigError},
     daemon::further_region::FurtherRegion,
     daemon::run,
     daemon::system::{SIGNAL_TOKEN, System},
     event_loop::{End, Service},
+    http::{Pages, page::answer as http_answer},
     net::tls_config,
-    observation::http::{Pages, page::answer as http_answer},
     observation::logging::Logging,
     observation::metrics,
-    offline::pod::PodNode,
-    offline::{etcd_dir, health, recover, rejoin, restore},
-    settings::config::{Cli, Config, ConfigError},
-    settings::process::{end_by_signals, fit_allocator, keep_files_from_others, keep_modes_of},
-    settings::reload::Reloader,
-    settings::{config, etcd_flags},
     stepping::{Daemon, read_settings},
 };
 

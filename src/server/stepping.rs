@@ -1,10 +1,10 @@
 //! Lets the simulator run the server on its own [`System`].
 
+use crate::commands::etcd_dir;
+use crate::config::etcd_flags::{self, Invocation};
+use crate::config::{Cli, Command, Config, Given};
 use crate::daemon::further_region::Attempt;
 use crate::daemon::region_loop::{Process, RegionLoop};
-use crate::offline::etcd_dir;
-use crate::settings::config::{Cli, Command, Config, Given};
-use crate::settings::etcd_flags::{self, Invocation};
 use crate::{End, FurtherRegion, ServerError, System};
 use crate::{Logging, Reloader};
 use beachdb_base::Nanos;

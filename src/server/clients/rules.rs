@@ -1,7 +1,7 @@
 //! [`ClientRules`]: the settings that restrict what a connection may do.
 
+use crate::config::{Config, settings};
 use crate::net::listeners::{Endpoint, Security};
-use crate::settings::config::{Config, settings};
 use beachdb_base::address::Address;
 use beachdb_etcd::ApiSettings;
 use std::net::SocketAddr;

@@ -2,13 +2,13 @@
 //! first region.
 
 use crate::ServerError;
+use crate::config::reload::Reloader;
+use crate::config::start_plan::Opening;
+use crate::config::{Addresses, Advertised, settings};
 use crate::daemon::region_loop::{Place, RegionLoop, Unopened};
 use crate::daemon::regions::Regions;
 use crate::daemon::system::System;
 use crate::net::listeners::Endpoint;
-use crate::settings::config::{Addresses, Advertised, settings};
-use crate::settings::reload::Reloader;
-use crate::settings::start_plan::Opening;
 use beachdb_base::{NodeId, RegionId};
 use beachdb_env::os;
 use beachdb_node::{Home, OpenError};

@@ -8,11 +8,11 @@ pub mod regions;
 pub mod system;
 
 use crate::ServerError;
-use crate::offline::etcd_dir;
-use crate::offline::restore::RestoreArgs;
-use crate::settings::cautions;
-use crate::settings::config::{exposure, settings};
-use crate::settings::reload::Reloader;
+use crate::commands::etcd_dir;
+use crate::commands::restore::RestoreArgs;
+use crate::config::cautions;
+use crate::config::reload::Reloader;
+use crate::config::{exposure, settings};
 use beachdb_env::Env;
 use region_loop::{Place, Process, RegionLoop, Unopened};
 use regions::Regions;

@@ -1,12 +1,12 @@
 //! Carries out the [`StartPlan`] on the data directory. This module decides nothing.
 
 use crate::ServerError;
+use crate::commands::etcd_import::{self, Record};
+use crate::commands::restore::{self, RestoreArgs};
+use crate::commands::{etcd_dir, forced_start, raft_dir};
+use crate::config::start_plan::{Directory, Force, Opening, Source, StartPlan};
+use crate::config::{Advertised, Config};
 use crate::net::tls_config::PeerTls;
-use crate::offline::etcd_import::{self, Record};
-use crate::offline::restore::{self, RestoreArgs};
-use crate::offline::{etcd_dir, forced_start, raft_dir};
-use crate::settings::config::{Advertised, Config};
-use crate::settings::start_plan::{Directory, Force, Opening, Source, StartPlan};
 use beachdb_base::address::Address;
 use beachdb_env::os::special_files::write_file;
 use beachdb_env::{Disk, Env, Random, os};

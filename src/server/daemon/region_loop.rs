@@ -1,6 +1,10 @@
 //! Builds and runs the event loop of one region: its ports, its node, its links to other nodes.
 
 use crate::clients::rules::ClientRules;
+use crate::config::budget::Budget;
+use crate::config::reload::Reloader;
+use crate::config::start_plan::Opening;
+use crate::config::{Addresses, Advertised, Config, Origin, settings};
 use crate::daemon::last_look::LastLook;
 use crate::daemon::preparation::{self, refusal};
 use crate::daemon::regions::Regions;
@@ -11,10 +15,6 @@ use crate::event_loop::{
 use crate::net::tls_config::{Certificates, TlsConfig};
 use crate::observation::recorder::Dumper;
 use crate::peers::{Me, Peers};
-use crate::settings::budget::Budget;
-use crate::settings::config::{Addresses, Advertised, Config, Origin, settings};
-use crate::settings::reload::Reloader;
-use crate::settings::start_plan::Opening;
 use crate::{ServerError, nanos};
 use beachdb_base::limits::{LEASE_DRIFT_PPM, MAX_BATCH_OPS};
 use beachdb_base::{ClusterUid, NodeId, RegionId};

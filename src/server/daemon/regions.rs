@@ -14,11 +14,11 @@
 //! - An error of any region ends the process.
 
 use crate::ServerError;
+use crate::config::reload::Reloader;
+use crate::config::{Addresses, Advertised};
 use crate::daemon::further_region::FurtherRegion;
 use crate::daemon::region_loop::Process;
 use crate::daemon::system::{OsSystem, System};
-use crate::settings::config::{Addresses, Advertised};
-use crate::settings::reload::Reloader;
 use beachdb_base::RegionId;
 use beachdb_base::region::Region;
 use beachdb_env::Clock;

@@ -1,13 +1,13 @@
 //! [`System`]: everything that one event loop needs from its operating system. The simulator has
 //! its own implementation, so it runs the same server as `beachd`.
 
+use crate::config::process;
 use crate::daemon::further_region::FurtherRegion;
 use crate::event_loop::{Node, Service};
 use crate::net::os_network::OsNetwork;
 use crate::net::systemd;
 use crate::observation::logging::print_line;
 use crate::observation::recorder::{self, Dumper};
-use crate::settings::process;
 use beachdb_env::net::Network;
 use beachdb_env::os::{self, OsRandom, Usage, UsedMemory};
 use beachdb_env::{Env, Random};

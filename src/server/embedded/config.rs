@@ -1,7 +1,7 @@
 //! [`ServerConfig`]: the settings of a node inside a program.
 
 use super::EmbeddedError;
-use crate::settings::config::{Config, Given};
+use crate::config::{Config, Given};
 use beachdb_env::os::OsDisk;
 use beachdb_env::os::special_files::owner_only;
 use std::collections::BTreeMap;

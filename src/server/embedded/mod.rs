@@ -9,10 +9,10 @@ mod system;
 
 pub use config::ServerConfig;
 
+use crate::commands::etcd_dir;
+use crate::config::process;
+use crate::config::settings;
 use crate::daemon::region_loop::Process;
-use crate::offline::etcd_dir;
-use crate::settings::config::settings;
-use crate::settings::process;
 use crate::{Logging, Reloader, ServerError, daemon};
 use beachdb_env::os::{OsClock, Thread};
 use guest::{Guest, Progress};

@@ -2,11 +2,11 @@
 //! belongs to the whole process.
 
 use super::guest::Guest;
+use crate::config::process;
 use crate::daemon::further_region::FurtherRegion;
 use crate::daemon::system::{SIGNAL_TOKEN, System};
 use crate::event_loop::{Node, Service};
 use crate::net::os_network::OsNetwork;
-use crate::settings::process;
 use beachdb_env::net::Network;
 use beachdb_env::os::{self, OsRandom, Usage};
 use beachdb_env::{Env, Random};

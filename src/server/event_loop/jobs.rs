@@ -4,8 +4,8 @@
 //! the result back to that part.
 
 use crate::clients::password_lane::Waiter;
+use crate::config::{Config, Problems};
 use crate::net::tls_config::Reading;
-use crate::settings::config::{Config, Problems};
 use beachdb_env::{IoResult, Jobs, Lane};
 use beachdb_node::Origin;
 use beachdb_page::live::Composer;

@@ -1,9 +1,9 @@
 //! [`Limits`]: the settings of a loop that can change while it runs.
 
 use crate::clients::connection::Timeouts;
+use crate::config::budget::Budget;
+use crate::config::{Config, settings};
 use crate::nanos;
-use crate::settings::budget::Budget;
-use crate::settings::config::{Config, settings};
 use beachdb_base::limits::RequestMemory;
 use beachdb_env::net::Keepalive;
 

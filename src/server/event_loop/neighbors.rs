@@ -2,8 +2,8 @@
 
 use super::context::Context;
 use crate::ServerError;
+use crate::config::budget::Budget;
 use crate::daemon::regions::Regions;
-use crate::settings::budget::Budget;
 use beachdb_base::RegionId;
 use beachdb_node::{Neighbors, RegionVersion};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The listening sockets. They are bound before anything else is done.
 
 use super::{HTTP, LISTEN};
+use crate::config::Addresses;
 use crate::net::listeners::{Endpoint, LOCAL, Listeners, Place, Security};
-use crate::settings::config::Addresses;
 use crate::{ServerError, peers};
 use beachdb_env::net::Network;
 use std::io;

@@ -3,10 +3,10 @@
 use super::context::Context;
 use super::jobs::{JobResult, submit};
 use super::limits::Limits;
+use crate::config::budget::Budget;
+use crate::config::reload::Reloader;
+use crate::config::{Config, Problems};
 use crate::net::tls_config::{Reading, TlsConfig};
-use crate::settings::budget::Budget;
-use crate::settings::config::{Config, Problems};
-use crate::settings::reload::Reloader;
 use beachdb_env::{Jobs, Lane};
 use std::time::Duration;
 

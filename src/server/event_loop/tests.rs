@@ -8,13 +8,13 @@
 use super::service::{Node, Service};
 use super::*;
 use crate::clients::connection::Timeouts;
+use crate::config::settings::MIN_SEGMENT_BYTES;
 use crate::daemon::system::{OsSystem, System};
 use crate::nanos;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{CloseReason, Counters};
 use crate::observation::recorder::Dumper;
 use crate::peers::{Me, Standing};
-use crate::settings::config::settings::MIN_SEGMENT_BYTES;
 use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES, RequestMemory};
 use beachdb_base::raft_message::{Body, ReadId};
 use beachdb_base::recorder::{TraceEvent, TraceRing};
@@ -287,7 +287,7 @@ fn assemble(
 /// loop has closed.
 fn bind_any(network: &dyn net::Network) -> Ports {
     let [listen, peer] = [(); 2].map(|()| vec![testkit::reserve_address()]);
-    let at = crate::settings::config::Addresses { listen, peer, ..Default::default() };
+    let at = crate::config::Addresses { listen, peer, ..Default::default() };
     Ports::bind(network, &at, None).unwrap().0
 }
 

@@ -3,9 +3,9 @@
 
 use super::context::Context;
 use super::jobs::{self, JobResult};
+use crate::http::rounds::Rounds;
+use crate::http::{HttpPort, Pages};
 use crate::observation::counters::Gauges;
-use crate::observation::http::{HttpPort, Pages};
-use crate::observation::rounds::Rounds;
 use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_env::Lane;

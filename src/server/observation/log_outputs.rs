@@ -1,7 +1,7 @@
 //! [`Outputs`]: the destinations of the process log.
 
-use crate::settings::config::{Config, settings};
-use crate::settings::etcd_flags;
+use crate::config::etcd_flags;
+use crate::config::{Config, settings};
 use beachdb_env::os::special_files::append;
 use std::io::{self, IsTerminal, Write};
 

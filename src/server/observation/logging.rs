@@ -14,7 +14,7 @@
 //! a stopped terminal, a pipe without a reader, or a file on a busy disk.
 
 use super::log_outputs::Outputs;
-use crate::settings::config::Config;
+use crate::config::Config;
 use beachdb_base::Nanos;
 use beachdb_base::RegionId;
 use beachdb_env::os::{self, OsJobs};

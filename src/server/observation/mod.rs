@@ -1,10 +1,8 @@
-//! What operators see of a running server: the log, metrics, pages, and the flight recorder.
+//! What operators see of a running server: the log, metrics, and the flight recorder.
 
 pub mod counters;
-pub mod http;
 pub mod limit_hits;
 mod log_outputs;
 pub mod logging;
 pub mod metrics;
 pub mod recorder;
-pub mod rounds;

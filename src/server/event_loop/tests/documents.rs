@@ -5,8 +5,8 @@ use super::{PATIENT, Running, hear_all, send};
 use crate::clients::caller::Caller;
 use crate::clients::refused_clients::{Cause, RefusedClients};
 use crate::clients::request_records::{RequestRecord, RequestRecords};
+use crate::config;
 use crate::observation::limit_hits::{Limit, LimitHits};
-use crate::settings::config;
 use beachdb_base::ReplicaId;
 use beachdb_base::access::{
     AccessChange, AccessEntry, Rights, RoleChange, RoleStep, RosterChange, RosterStep, Secret, User,

@@ -1,0 +1,127 @@
+//! Turns a directory that `etcdutl snapshot restore` has just written into a [`Seed`].
+//!
+//! ```text
+//!  member/snap/db ─▶ seed ─▶ IMPORT ─▶ older data moves aside ─▶ member becomes member.etcd
+//! ```
+//!
+//! Invariants:
+//! - etcd's files are only read and renamed.
+//! - The rename of `member` completes the import. After an earlier crash, it begins again.
+
+use super::etcd_dir::{self, FIRST_WAL};
+use super::restore::{self, files, log_progress};
+use crate::config::start_plan::SeedState;
+use crate::config::{Advertised, Config, read_text, settings};
+use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
+use beachdb_etcd::RestoredMembers;
+use beachdb_node::Seed;
+use beachdb_node::{RestoreError, RestorePlan};
+use std::path::Path;
+
+const RECORD_NAME: &str = "IMPORT";
+const RECORD_VERSION: u32 = 1;
+
+/// The file `IMPORT` in a seed.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Record {
+    version: u32,
+    pub hash: u64,
+    pub members: RestoredMembers,
+}
+
+impl Record {
+    /// Returns `None` if the data directory has no imported seed.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, String> {
+        let seed = Seed::of(disk, dir);
+        let paths = [seed.dir(), seed.chosen_dir()].map(|dir| dir.join(RECORD_NAME));
+        let Some(path) = paths.iter().find(|path| disk.exists(path).unwrap_or(false)) else {
+            return Ok(None);
+        };
+        match serde_json::from_str(&read_text(path, disk).map_err(|error| error.to_string())?) {
+            Ok(record @ Self { version: RECORD_VERSION, .. }) => Ok(Some(record)),
+            _ => Err(format!(
+                "{} is damaged, or from a newer version; restore again",
+                path.display()
+            )),
+        }
+    }
+
+    fn write(&self, disk: &dyn Disk, seed_dir: &Path) -> IoResult<()> {
+        let file = disk.open(&seed_dir.join(RECORD_NAME), OpenMode::CreateNew)?;
+        file.write_at(0, &serde_json::to_vec(self).expect("it has a form in JSON"))?;
+        file.sync_data()?;
+        disk.sync_dir(seed_dir)
+    }
+}
+
+/// The members in a directory that etcdutl has restored, unless etcd has written to it since.
+pub(crate) fn restored_members(
+    disk: &dyn Disk,
+    dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Option<RestoredMembers> {
+    if !disk.exists(&dir.join("member/snap/db")).ok()? {
+        return None;
+    }
+    // `etcd_dir::check` reports a damaged log.
+    let (_, wal) = etcd_dir::read_only_wal(disk, dir, wal_dir)?;
+    RestoredMembers::of_wal(&wal).ok()?
+}
+
+/// Imports the directory, and leaves its seed in this state. The caller holds the lock. Blocks.
+pub(crate) fn run(
+    env: &Env,
+    random: &mut dyn Random,
+    config: &Config,
+    at: &Advertised,
+    state: SeedState,
+) -> Result<(), RestoreError> {
+    let (disk, dir) = (&*env.disk, &config.data_dir());
+    let wal_dir = config.values().find(&settings::RAFT_DIR);
+    // The plan was made without the lock, so another process may have done the import since.
+    let Some(members) = restored_members(disk, dir, wal_dir.as_deref()) else { return Ok(()) };
+    let database = dir.join("member/snap/db");
+    log::info!("restore: importing the directory that etcdutl has restored from={database:?}");
+
+    // 1. Build the seed. A refusal leaves the directory as it was.
+    let seed = Seed::of(disk, dir);
+    seed.remove()?;
+    let mut plan =
+        RestorePlan { data_dir: seed.dir(), ..restore::whole_plan(&database, config, at, random) };
+    let mut options = restore::options(config);
+    options.skips_hash_check = true;
+    let hash = files::content_hash(env, &database, log_progress)
+        .map_err(|why| RestoreError::of_source(&database, why))?;
+    let source = files::restore(env, &mut plan, &options, random, log_progress, &mut None)?;
+    restore::warn_of_jump(env, &seed.dir(), &options);
+    Record { version: RECORD_VERSION, hash, members }.write(disk, &seed.dir())?;
+
+    // 2. Many runbooks replace only `member`, so the directory may still have the node's data.
+    let moved = seed.move_data_aside().map_err(|error| {
+        RestoreError::of_source(
+            dir,
+            format!("{error}; move these older files away, and start again"),
+        )
+    });
+    if let Some(aside) = moved? {
+        log::warn!(
+            "restore: the import replaces the data of this node, which is kept in={aside:?}"
+        );
+    }
+    if state == SeedState::Chosen {
+        seed.choose()?;
+    }
+
+    // 3. Complete the import.
+    let aside = etcd_dir::move_aside(disk, dir)?;
+    etcd_dir::guard(disk, dir);
+    if let Some(wal) = wal_dir.map(|dir| dir.join(FIRST_WAL))
+        && disk.exists(&wal)?
+    {
+        disk.rename(&wal, &wal.with_added_extension("imported"))?;
+    }
+    log::info!(
+        "restore: imported, etcd's files are kept in={aside:?} hash={hash:016x} source={source:?}"
+    );
+    Ok(())
+}

@@ -1,0 +1,453 @@
+//! `beachd restore` and `beachd verify`: the command line and the output. The work itself is in
+//! [`beachdb_node::restore`](beachdb_node::restore()) and [`beachdb_node::verify_dir`].
+//!
+//! After a restore the daemon [runs](crate::run) with the new directory, except with `--no-start`.
+//!
+//! Results go to stdout, errors to stderr. Exit codes: 0 done, 1 failed or damaged, 2 wrong usage.
+
+pub(crate) mod files;
+
+use crate::commands::next_steps::{Host, split_region};
+use crate::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID, REVISION_JUMP};
+use crate::config::start_plan::{Directory, StartPlan};
+use crate::config::{Advertised, Config, Formation, Values};
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
+use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
+use beachdb_base::new_history::NewHistory;
+use beachdb_base::shell::shell_path;
+use beachdb_base::timeline::{Choice, Moment};
+use beachdb_base::{ClusterUid, Membership, NodeId, RegionId};
+use beachdb_engine::checkpoint::Description;
+use beachdb_env::os::{self, path_parser};
+use beachdb_env::{Disk, Env, Random};
+use beachdb_node::{
+    self as node, DirKind, Identity, RestoreError, RestoreOptions, RestorePlan, Restored,
+    VerifyError,
+};
+use beachdb_node::{descent, jump_warnings};
+use clap::{Arg, ArgAction, ArgMatches};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+/// The arguments of `beachd restore`: all those of the daemon, because it continues as one.
+#[derive(clap::Args, Debug)]
+#[command(
+    mut_arg("cluster-id", |arg| {
+        arg.help("Name of the new cluster; for a checkpoint, it must differ from the old name [default: beachdb]")
+    }),
+    mut_arg("data-dir", |arg| {
+        arg.help("Data directory to create; it must be empty or not exist [default: ./beachd-data]")
+    }),
+    mut_arg("initial-cluster", |arg| {
+        arg.help("Members of the new cluster, with this node first. It adds the others when they start on empty directories")
+    }),
+    arg = Arg::new("at").long("at").value_name("REVISION").value_parser(parse_moment)
+        .display_order(0).help("Rewind the keys to this revision in the history, or to a time such as 2026-03-01T02:00Z or '10m ago'"),
+    arg = Arg::new("keep-revision").long("keep-revision").action(ArgAction::SetTrue).conflicts_with("at")
+        .display_order(0).help("For a snapshot of etcd whose writers have stopped: keep the history, so that watches continue"),
+    arg = Arg::new("bump-revision").long("bump-revision").value_name("COUNT").conflicts_with("keep-revision")
+        .value_parser(clap::value_parser!(u64).range(..NewHistory::MAX_BASE.0))
+        .display_order(0).help("Skip this many extra revisions. Use it if beachctl doctor or an earlier restore has recommended it"),
+    arg = Arg::new("skip-hash-check").long("skip-hash-check").num_args(0..=1).require_equals(true)
+        .default_missing_value("true").value_parser(clap::value_parser!(bool)).value_name("BOOL").conflicts_with("keep-revision")
+        .display_order(0).help("Accept a copy of etcd's file member/snap/db. It has no checksum, and may lack the last writes"),
+    // Refused here.
+    mut_arg("join", |arg| arg.hide(true)),
+    after_help = "\
+Examples:
+  beachd restore --from monday.backup --data-dir restored              a file of beachctl backup, or of etcdctl snapshot save
+  beachd restore --from monday.backup --data-dir restored --at 4711    the keys as they were at revision 4711
+  beachctl checkpoint /backup/monday                                   create a checkpoint; then restore it on the same machine:
+  beachd restore --from /backup/monday --cluster-id beach-2 --data-dir /var/lib/beach-2 \\
+         --listen 127.0.0.1:7500 --peer-listen 127.0.0.1:7501 --http 127.0.0.1:7502
+  beachctl --endpoints 127.0.0.1:7500 member add 2=127.0.0.1:7601      add a second member
+
+The command first checks all of its source. By default, the revision then jumps, so that clients read their keys again.
+During this time, the ports are open, but the node does not reply to any request, not even to /healthz.
+After the restore, the node runs like beachd with the same settings. To start it again later, omit `restore` and --from.
+If the command is interrupted, run it again. If it reports that the directory is not empty, the restore is complete.
+Under systemd or in a container, run the command once with --no-start, and then start beachd.
+Exit codes: 0 stopped by SIGTERM or SIGINT (with --no-start: done), 1 failed, 2 usage error."
+)]
+pub struct RestoreArgs {
+    /// Backup file, snapshot of etcd, or checkpoint to restore; it is not changed
+    #[arg(long, value_name = "PATH", value_parser = path_parser())]
+    pub from: PathBuf,
+    /// Only create the data directory, print how to start the node, and exit
+    #[arg(long)]
+    pub no_start: bool,
+    /// For a region that was split after the checkpoint: drop its keys from KEY on, which belong to
+    /// another region now
+    #[arg(long, value_name = "KEY", value_parser = range_end)]
+    pub range_end: Option<Box<[u8]>>,
+    /// Read settings from this TOML file
+    #[arg(long, env = "BEACHD_CONFIG", value_name = "FILE", value_parser = path_parser())]
+    pub config: Option<PathBuf>,
+    /// The settings.
+    #[command(flatten)]
+    pub settings: Values,
+}
+
+fn parse_moment(text: &str) -> Result<Moment, String> {
+    Moment::parse(text, os::wall_clock().as_millis() as u64)
+}
+
+/// Reports why a rewind has used its revision.
+fn note_choice(choice: Option<&Choice>, report: fn(&str)) {
+    if let Some(Choice { note: Some(note), .. }) = choice {
+        report(note);
+    }
+}
+
+/// The options that [`RestoreArgs`] has no fields for, because programs may name all of its fields.
+pub(crate) fn options_in(matches: &ArgMatches) -> RestoreOptions {
+    let mut options = RestoreOptions::default();
+    match matches.get_one("at") {
+        Some(Moment::Revision(seq)) => options.at = Some(*seq),
+        Some(Moment::Time(unix_ms)) => options.at_unix_ms = Some(*unix_ms),
+        None => {}
+    }
+    options.keeps_revision = matches.get_flag("keep-revision");
+    options.skips_hash_check = matches.get_one("skip-hash-check") == Some(&true);
+    options.bump_revision = matches.get_one("bump-revision").copied().unwrap_or(0);
+    options
+}
+
+/// Reads a key with the escapes of `beachctl region list`.
+pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
+    let key = beachdb_proto::text::unescape(text.as_bytes()).map_err(|error| error.to_string())?;
+    match (1..=MAX_SPLIT_KEY_BYTES).contains(&key.len()) && !key.starts_with(RESERVED_KEY_PREFIX) {
+        true => Ok(key.into()),
+        false => Err(format!("expected a key of 1 to {MAX_SPLIT_KEY_BYTES} bytes")),
+    }
+}
+
+/// The arguments of `beachd verify`.
+#[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
+#[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file or snapshot of etcd; or a directory, as with --data-dir"))]
+#[command(after_help = "\
+Examples:
+  beachd verify monday.backup                     a file of beachctl backup, or of etcdctl snapshot save
+  beachd verify --data-dir /var/lib/beachd        a data directory that is not in use; for a running node, use beachctl verify
+  beachd verify --data-dir /backup/monday         a checkpoint
+
+The command changes nothing. For each damaged file, stderr shows the offset, the expected value, and the actual value.
+Exit codes: 0 no damage, 1 damaged or unreadable, 2 usage error.")]
+pub struct VerifyArgs {
+    /// Data directory, embedded database, or checkpoint
+    #[arg(long, env = "BEACHD_DATA_DIR", value_name = "DIR", value_parser = path_parser(), default_value = "./beachd-data")]
+    pub data_dir: PathBuf,
+}
+
+/// Why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreCommandError {
+    /// The restore is impossible, or has failed.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    /// The directory cannot be checked.
+    #[error(transparent)]
+    Verify(#[from] VerifyError),
+    /// The check has found damage.
+    #[error("{}", faults.join("\nbeachd: "))]
+    Damaged {
+        /// What is wrong, a line each.
+        faults: Vec<String>,
+    },
+    /// stdout has failed.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+}
+
+/// Runs `beachd restore --no-start`. `random` supplies the new incarnation and the cluster uid.
+pub fn run(
+    args: &RestoreArgs,
+    config: &Config,
+    env: &Env,
+    random: &mut dyn Random,
+    out: &mut dyn Write,
+) -> Result<(), RestoreCommandError> {
+    let at = config.advertised(&config.addresses());
+    let directory = Directory::read(&*env.disk, config.values());
+    let start = StartPlan::new(config, &at, true, directory).map_err(io::Error::other)?;
+    super::raft_dir::prepare(&*env.disk, random, config)?;
+    if start.guards_early {
+        super::etcd_dir::guard(&*env.disk, &config.data_dir());
+    }
+
+    let mut plan = plan(args, config, &at, random);
+    let options = options(config);
+    let mut choice = None;
+    if !files::is_file(&*env.disk, &plan.from) {
+        let done = restore_checkpoint(env, &mut plan, &options, &mut choice)?;
+        note_choice(choice.as_ref(), print_progress);
+        warn_of_jump(env, &plan.data_dir, &options);
+        crate::commands::etcd_dir::guard(&*env.disk, &plan.data_dir);
+        warn_of_lockout(env, config);
+        return Ok(report(&*env.disk, &plan, &options, &done, out)?);
+    }
+    let source = files::restore(env, &mut plan, &options, random, print_progress, &mut choice)?;
+    note_choice(choice.as_ref(), print_progress);
+    warn_of_jump(env, &plan.data_dir, &options);
+    crate::commands::etcd_dir::guard(&*env.disk, &plan.data_dir);
+    let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
+    warn_of_lockout(env, config);
+    let (from, dir) = (from.display(), data_dir.display());
+    let revision = match (choice.map(|choice| choice.seq).or(options.at), options.keeps_revision) {
+        (Some(at), _) => format!("The keys are those of revision {at}. The revision jumps"),
+        (None, true) => "The revision and the history continue".to_owned(),
+        (None, false) => "The revision jumps, and older ones count as compacted".to_owned(),
+    };
+    let others = match options.planned_voters.is_empty() {
+        true => {
+            "Restore no other node. Start the others on empty directories, and add them unless --initial-cluster lists them"
+        }
+        false => "Then start the other nodes on empty directories. This node adds them",
+    };
+    Ok(writeln!(
+        out,
+        "Restored {from}: {source}.
+{revision}.
+{dir} now belongs to node {node_id}, the only member of the new cluster {cluster_id}.
+
+Next, start the node with the settings of this command. {others}."
+    )?)
+}
+
+/// The options of the command line, and the other members in `--initial-cluster`.
+pub(super) fn options(config: &Config) -> RestoreOptions {
+    let mut options = config.restore_options().clone();
+    options.revision_jump = config.values().find(&REVISION_JUMP);
+    if let Formation::Together(members) = &config.formation {
+        let others = members.iter().filter(|(node, _)| node.0 != config.get(&NODE_ID));
+        options.planned_voters = others.map(|(node, address)| (*node, address.clone())).collect();
+    }
+    options
+}
+
+/// Prints a warning if the revision of the new cluster in `dir` jumps in an unusual way.
+pub(crate) fn warn_of_jump(env: &Env, dir: &Path, options: &RestoreOptions) {
+    if options.keeps_revision {
+        return;
+    }
+    let further = node::hosted(&*env.disk, dir).unwrap_or_default();
+    let further = further.into_iter().map(|region| node::region_dir(dir, region));
+    for dir in std::iter::once(dir.to_path_buf()).chain(further) {
+        for warning in jump_warnings(env, &dir, options) {
+            print_progress(&format!("warning: {}: {warning}", dir.display()));
+        }
+    }
+}
+
+/// The same after a recovery.
+pub(super) fn warn_of_recovery_jump(env: &Env, dir: &Path, fixed_jump: Option<u64>) {
+    let mut options = RestoreOptions::default();
+    options.revision_jump = fixed_jump;
+    warn_of_jump(env, dir, &options);
+}
+
+/// Restores a checkpoint, and marks the uid in `plan` with its descent.
+fn restore_checkpoint(
+    env: &Env,
+    plan: &mut RestorePlan,
+    options: &RestoreOptions,
+    choice: &mut Option<Choice>,
+) -> Result<Restored, RestoreError> {
+    // The restore reports a description that cannot be read.
+    if let Ok(Description { origin: Some(origin), .. }) = Description::read(&*env.disk, &plan.from)
+    {
+        mark_descent(plan, &origin.members.1);
+    }
+    beachdb_node::restore(env, plan, options, choice)
+}
+
+/// Lets other nodes recognize that the new cluster comes from data with these members.
+fn mark_descent(plan: &mut RestorePlan, source: &Membership) {
+    plan.cluster = descent::descendant(plan.cluster, source.members().map(|it| it.replica));
+}
+
+/// Prints a warning if no admin could log in to the restored data. A node that starts logs it.
+fn warn_of_lockout(env: &Env, config: &Config) {
+    let has_client_ca = config.tls.client.as_ref().is_some_and(|port| port.client_ca.is_some());
+    let logins = config.get(&crate::config::settings::AUTH);
+    if let Some(advice) = node::lockout_advice(env, &config.data_dir(), logins, has_client_ca) {
+        print_progress(&format!("warning: {advice}"));
+    }
+}
+
+pub(super) fn log_progress(text: &str) {
+    log::info!("restore: in progress state={text:?}");
+}
+
+/// A closed stderr is no reason to stop.
+fn print_progress(text: &str) {
+    drop(writeln!(io::stderr(), "beachd: {text}"));
+}
+
+/// Restores a checkpoint for a daemon that then starts on it. It reports to the log, because stdout
+/// is reserved for the `ready` line.
+pub(crate) fn before_start(
+    args: &RestoreArgs,
+    config: &Config,
+    at: &Advertised,
+    env: &Env,
+    random: &mut dyn Random,
+) -> Result<(), RestoreError> {
+    let mut plan = plan(args, config, at, random);
+    let options = options(config);
+    let mut choice = None;
+    let warn = |note: &str| log::warn!("restore: the keys are rewound note={note:?}");
+    if files::is_file(&*env.disk, &plan.from) {
+        let source = files::restore(env, &mut plan, &options, random, log_progress, &mut choice)?;
+        note_choice(choice.as_ref(), warn);
+        warn_of_jump(env, &plan.data_dir, &options);
+        log::info!(
+            "restore: done, this node is the only member of a new cluster cluster={} uid={} source={source:?}",
+            plan.cluster_id,
+            plan.cluster
+        );
+        return Ok(());
+    }
+    log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
+    let done = restore_checkpoint(env, &mut plan, &options, &mut choice)?;
+    note_choice(choice.as_ref(), warn);
+    warn_of_jump(env, &plan.data_dir, &options);
+    let Restored { description, origin, report, linked, copied_bytes } = done;
+    log::info!(
+        "restore: done, this node is the only member of a new cluster cluster={} uid={} from_cluster={} entry={} last_seq={} tables={} \
+         bytes={} linked={linked} copied_bytes={copied_bytes}",
+        plan.cluster_id,
+        plan.cluster,
+        origin.cluster_id,
+        description.applied.0,
+        description.last_seq,
+        report.tables,
+        report.bytes
+    );
+    Ok(())
+}
+
+fn plan(
+    args: &RestoreArgs,
+    config: &Config,
+    at: &Advertised,
+    random: &mut dyn Random,
+) -> RestorePlan {
+    let range_end = args.range_end.as_deref().map(<[u8]>::to_vec);
+    RestorePlan { range_end, ..whole_plan(&args.from, config, at, random) }
+}
+
+pub(super) fn whole_plan(
+    from: &Path,
+    config: &Config,
+    at: &Advertised,
+    random: &mut dyn Random,
+) -> RestorePlan {
+    RestorePlan {
+        from: from.into(),
+        range_end: None,
+        data_dir: config.get(&DATA_DIR),
+        cluster_id: config.get(&CLUSTER_ID),
+        node_id: NodeId(config.get(&NODE_ID)),
+        incarnation: random.next_u64(),
+        cluster: ClusterUid::drawn(random.next_u64()),
+        peer_address: at.peer.clone(),
+        client_address: at.client.clone(),
+    }
+}
+
+fn report(
+    disk: &dyn Disk,
+    plan: &RestorePlan,
+    options: &RestoreOptions,
+    done: &Restored,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let Restored { description, origin, report, linked, copied_bytes } = done;
+    let from = plan.from.display();
+    let dir = plan.data_dir.display();
+    let index = description.applied.0;
+    let seq = description.last_seq;
+    let node = plan.node_id;
+    let cluster = &plan.cluster_id;
+    let cluster_id = cluster.clone();
+    let incarnation = plan.incarnation;
+    let own = Identity { cluster_id, node_id: node, incarnation, joining: false };
+    let Host { root, region, flags, warning } = Host::of(disk, &plan.data_dir, &own);
+    let shortened = plan.range_end.is_some().then_some(RegionId::FIRST);
+    let region = split_region(disk, &plan.from).or(region).or(shortened);
+    let root = shell_path(&root);
+    let steps = steps_after_start(region, options);
+    writeln!(
+        out,
+        "Checked {from}: {} tables, {} bytes, no damage.
+The checkpoint is from node {} of cluster {} and ends at entry {index} and sequence number {seq}.
+{dir} now belongs to node {node}, the only member of the new cluster {cluster}, uid {}. Linked tables: {linked}. Copied bytes: \
+         {copied_bytes}.
+{warning}
+Next:
+  beachd --data-dir {root}{flags} …
+{steps}",
+        report.tables, report.bytes, origin.replica.node, origin.cluster_id, plan.cluster
+    )
+}
+
+fn steps_after_start(region: Option<RegionId>, options: &RestoreOptions) -> String {
+    if region.is_none() && !options.planned_voters.is_empty() {
+        return "      start the node, and start the other listed nodes on empty directories; it adds them"
+            .to_owned();
+    }
+    let Some(region) = region else {
+        return "      start the node; it becomes leader immediately
+  beachctl member add N=HOST:PEERPORT
+      add another node, started with an empty directory and --join; then run member promote N"
+            .to_owned();
+    };
+    format!(
+        "      start the node after you have restored all regions, or restart it; it runs all of them
+  beachctl doctor
+      check that no region is missing
+  beachctl region add {region} --to N
+      give another node a replica. Start a new node with an empty directory and --join, and add
+      region 1 first, with --peer HOST:PEERPORT"
+    )
+}
+
+/// Runs `beachd verify`.
+pub fn verify(
+    args: &VerifyArgs,
+    env: &Env,
+    out: &mut dyn Write,
+) -> Result<(), RestoreCommandError> {
+    let dir: &Path = &args.data_dir;
+    if files::is_file(&*env.disk, dir) {
+        let damaged = |why| RestoreCommandError::Damaged {
+            faults: vec![format!("{}: {why}", dir.display())],
+        };
+        let what = files::verify(env, dir, print_progress).map_err(damaged)?;
+        return Ok(writeln!(out, "{} is {what}, no damage", dir.display())?);
+    }
+    let (kind, report) = node::verify_dir(env, dir)?;
+    if report.damaged > 0 {
+        let mut faults = report.faults;
+        let more = report.damaged.saturating_sub(faults.len() as u64);
+        if more > 0 {
+            faults.push(format!("and {more} more files"));
+        }
+        return Err(RestoreCommandError::Damaged { faults });
+    }
+    let what = match kind {
+        DirKind::Node => "a node's data directory",
+        DirKind::Database => "an embedded database",
+        DirKind::Checkpoint => "a checkpoint",
+    };
+    writeln!(
+        out,
+        "{} is {what}: {} tables, {} log segments, {} bytes, no damage",
+        dir.display(),
+        report.tables,
+        report.segments,
+        report.bytes
+    )?;
+    Ok(())
+}

@@ -1,0 +1,144 @@
+//! [`Budget`]: each region's equal share of the memory, log space, and file descriptors.
+//!
+//! The shares of memory change whenever a region starts or ends. A log keeps the segment size that
+//! it started with.
+
+use crate::config::{Config, RESERVED_DESCRIPTORS, settings};
+use beachdb_base::limits::{
+    MAX_HOSTED_REGIONS, MAX_OPEN_TABLES, MAX_REQUEST_MEMORY_BYTES, MIN_REQUEST_MEMORY_BYTES,
+    RequestMemory,
+};
+use beachdb_base::units::show_bytes;
+use beachdb_node::{NodeConfig, Tuning};
+
+/// One region's share of the configured memory and log space.
+#[derive(Clone, Copy)]
+pub(crate) struct Budget<'a> {
+    config: &'a Config,
+    regions: u64,
+}
+
+impl<'a> Budget<'a> {
+    /// For a process with this many regions.
+    pub fn new(config: &'a Config, regions: usize) -> Self {
+        Self { config, regions: regions.max(1) as u64 }
+    }
+
+    /// The settings of one region that can change at run time.
+    pub fn tuning(self) -> Tuning {
+        let idle_timeout = self.config.get(&settings::IDLE_TIMEOUT);
+        let rate = self.config.get(&settings::SNAPSHOT_RATE);
+        Tuning {
+            // Regions rarely send snapshots at the same time, so each may use the whole rate.
+            snapshot_rate: Some(rate).filter(|rate| *rate > 0),
+            idle_timeout_ms: u32::try_from(idle_timeout.as_millis()).unwrap_or(u32::MAX),
+            cache_bytes: self.config.get(&settings::CACHE) / self.regions,
+            history_ns: crate::nanos(self.config.get(&settings::HISTORY)),
+            memtable_bytes: usize::try_from(self.memtable_bytes()).unwrap_or(usize::MAX),
+            request_memory: self.request_memory(),
+            reserve_bytes: self.reserve_bytes(),
+            change_buffer_bytes: self.change_buffer_bytes() as usize,
+        }
+    }
+
+    pub fn request_memory(self) -> RequestMemory {
+        let whole = self.config.get(&settings::REQUEST_MEMORY);
+        let least = MIN_REQUEST_MEMORY_BYTES.min(whole);
+        RequestMemory::of((whole / self.regions).clamp(least, MAX_REQUEST_MEMORY_BYTES))
+    }
+
+    /// The memory that connections may always take, in a process that may use `process_bytes`.
+    pub fn connection_bytes(self, process_bytes: u64) -> usize {
+        usize::try_from(process_bytes / 8 / self.regions).unwrap_or(usize::MAX)
+    }
+
+    /// The memory for recent changes.
+    pub const fn change_buffer_bytes(self) -> u64 {
+        self.config.sizes.changes / self.regions
+    }
+
+    /// Sets the sizes that stay as they are while the node runs.
+    pub fn set_fixed_sizes(self, node: &mut NodeConfig) {
+        let sizes = &self.config.sizes;
+        node.segment_bytes = self.segment_bytes();
+        node.compaction.table_bytes = sizes.table;
+        node.compaction.base_bytes = sizes.base_level;
+        node.log_bytes_before_flush = sizes.unflushed_log;
+        node.max_held_log_bytes = sizes.held_log;
+        node.raft.max_inflight_bytes = sizes.window as usize;
+        node.raft.max_uncommitted_bytes = sizes.uncommitted as usize;
+    }
+
+    fn memtable_bytes(self) -> u64 {
+        (self.config.get(&settings::MEMTABLE_SIZE) / self.regions).max(settings::MIN_MEMTABLE_BYTES)
+    }
+
+    pub fn segment_bytes(self) -> u64 {
+        let whole = self.config.get(&settings::SEGMENT_SIZE);
+        match self.regions {
+            1 => whole,
+            // In whole MiB.
+            regions => ((whole / regions) >> 20 << 20).max(settings::MIN_SEGMENT_BYTES),
+        }
+    }
+
+    fn reserve_bytes(self) -> u64 {
+        self.config.sizes.reserve(self.regions, self.segment_bytes(), self.memtable_bytes())
+    }
+
+    /// The configured number of connections, or fewer if the descriptors do not suffice for them,
+    /// the log segments, and the sstables. Regions share the descriptors.
+    pub fn connections(self, descriptors: u64) -> usize {
+        if let Some(line) = self.descriptor_warning(descriptors) {
+            log::warn!("{line}");
+        }
+        self.connection_room(descriptors).min(self.config.get(&settings::MAX_CONNECTIONS))
+    }
+
+    fn connection_room(self, descriptors: u64) -> usize {
+        let descriptors = descriptors / self.regions;
+        let reserved = RESERVED_DESCRIPTORS.min(descriptors / 4);
+        usize::try_from(descriptors - reserved).unwrap_or(usize::MAX).max(1)
+    }
+
+    /// The warning for an open-file limit that does not allow all connections.
+    pub fn descriptor_warning(self, descriptors: u64) -> Option<String> {
+        let wanted = self.config.get(&settings::MAX_CONNECTIONS);
+        let (room, files) = (self.connection_room(descriptors), descriptors / self.regions);
+        (room < wanted).then(|| {
+            format!(
+                "start: the limit of open files is too low for --max-connections, raise `ulimit -n` or lower --max-connections \
+                 files={files} room_for={room} wanted={wanted}"
+            )
+        })
+    }
+
+    /// The number of sstables that a region may keep open. They get all descriptors that its
+    /// connections cannot need.
+    pub fn open_tables(self, descriptors: u64, connections: usize) -> usize {
+        let descriptors = descriptors / self.regions;
+        let spare = descriptors.saturating_sub(RESERVED_DESCRIPTORS + connections as u64);
+        MAX_OPEN_TABLES.saturating_add(usize::try_from(spare).unwrap_or(usize::MAX))
+    }
+
+    /// Why the process cannot take one more region.
+    pub fn no_room(self) -> Option<String> {
+        let regions = self.regions + 1;
+        if regions > MAX_HOSTED_REGIONS as u64 {
+            return Some(format!(
+                "it has {MAX_HOSTED_REGIONS} regions, which is the limit; move one to another node"
+            ));
+        }
+        let needs = [
+            (&settings::MEMTABLE_SIZE, settings::MIN_MEMTABLE_BYTES),
+            (&settings::REQUEST_MEMORY, MIN_REQUEST_MEMORY_BYTES),
+        ];
+        let (key, least) =
+            needs.into_iter().find(|(key, least)| self.config.get(key) < regions * least)?;
+        let name = key.setting.name;
+        let needed = show_bytes(regions * least);
+        Some(format!(
+            "{regions} regions need --{name} {needed} or more; raise it, and restart the node"
+        ))
+    }
+}

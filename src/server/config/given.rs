@@ -1,0 +1,420 @@
+//! [`Given`]: the unchecked settings, each with its origin.
+//!
+//! Invariants:
+//! - It can be loaded again: flags and environment stay as they were, and the file is read again.
+//! - *All or nothing*: [`Given::load`] returns either a fully checked [`Config`] or a list of all
+//!   problems.
+
+use super::addresses::{self, Resolve};
+use super::settings::{ALL, CLUSTER_ID};
+use super::{Cli, Command, Config, ConfigError, Origin, Purpose, Values};
+use crate::commands::{recover, restore};
+use crate::config::etcd_flags::{self, MemberFlags};
+use crate::config::sizes::Resources;
+use crate::config::start_plan::{Directory, MemberSettings};
+use beachdb_base::character::{advice, show_character};
+use beachdb_base::text_reader::{Decoding, decode};
+use beachdb_base::{IgnoredVariable, ignored_variables, nearest};
+use beachdb_env::{Disk, OpenMode};
+use beachdb_node::RestoreOptions;
+use clap::{CommandFactory, FromArgMatches};
+use std::ffi::OsString;
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use toml::de::DeTable;
+
+/// A longer config file is refused.
+const MAX_CONFIG_BYTES: u64 = 1 << 20;
+
+/// One thing that is wrong, and where.
+#[derive(Debug)]
+pub struct Problem {
+    /// The origin of the value. It is [`Origin::Default`] if the problem concerns no single value.
+    pub origin: Origin,
+    /// What is wrong.
+    pub error: ConfigError,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Origin::File { file, line } = &self.origin {
+            write!(f, "{file}, line {line}: ")?;
+        }
+        match (&self.origin, &self.error) {
+            (Origin::File { .. }, ConfigError::BadValue { setting, value, why }) => {
+                write!(f, "{setting} = {value}: {why}")
+            }
+            (Origin::Environment { variable }, ConfigError::BadValue { value, why, .. }) => {
+                write!(f, "{variable}={value}: {why}")
+            }
+            (_, error) => error.fmt(f),
+        }
+    }
+}
+
+/// All problems of the settings, at least one. They count as wrong usage, with exit code 2.
+#[derive(Debug)]
+pub struct Problems(pub Vec<Problem>);
+
+impl fmt::Display for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (i, problem) in self.0.iter().enumerate() {
+            write!(f, "{}{problem}", if i > 0 { "\n" } else { "" })?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for Problems {}
+
+/// The settings as they were given, and how to read them again.
+#[derive(Clone, Debug, Default)]
+pub struct Given {
+    /// The values from the command line and the environment.
+    settings: Values,
+    file: Option<PathBuf>,
+    purpose: Purpose,
+    ignored: Vec<IgnoredVariable>,
+    /// The source and the options of a restore.
+    restore: Option<(PathBuf, RestoreOptions)>,
+    /// `--revision-jump` of `beachd recover`.
+    recovery_jump: Option<u64>,
+    member_flags: Option<MemberFlags>,
+    /// The settings that the running node derived from `member_flags`.
+    member: Option<MemberSettings>,
+    has_etcd_flags: bool,
+    forces_new_cluster: bool,
+}
+
+impl Given {
+    /// Reads the command line, program name first, with the environment as a fallback.
+    ///
+    /// # Errors
+    /// Wrong usage, and what clap treats as such: `--help` and `--version`.
+    pub fn read(
+        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<(Cli, Self), clap::Error> {
+        Self::read_by(Cli::command(), words)
+    }
+
+    /// The same without the environment of this process.
+    pub(crate) fn read_flags(words: &[OsString]) -> Result<(Cli, Self), clap::Error> {
+        let without_variables = |it: clap::Command| it.mut_args(|flag| flag.env(None::<&str>));
+        Self::read_by(without_variables(Cli::command()).mut_subcommands(without_variables), words)
+    }
+
+    /// The same with this form of the command line.
+    pub(super) fn read_by(
+        mut command: clap::Command,
+        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<(Cli, Self), clap::Error> {
+        // clap's own short help would repeat the long descriptions of the commands and the flags.
+        let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
+        if words.iter().any(|word| word == "-h") {
+            command = command.override_help(super::help::SUMMARY);
+        }
+
+        let matches = command.try_get_matches_from(words).map_err(etcd_flags::add_hint)?;
+        let mut cli = Cli::from_arg_matches(&matches)?;
+        let own_matches = matches.subcommand().map_or(&matches, |(_, own)| own);
+        if let Some(Command::Verify(args)) = &mut cli.command
+            && let Some(path) = own_matches.get_one::<PathBuf>("path")
+        {
+            args.data_dir.clone_from(path);
+        }
+        let given = match &cli.command {
+            Some(Command::CheckConfig(args) | Command::PrintConfig(args)) => {
+                Self::of(&args.settings, args.config.as_ref())
+            }
+            Some(Command::Restore(args)) => {
+                let given = Self::of(&args.settings, args.config.as_ref());
+                let purpose = if args.no_start { Purpose::RestoreOnly } else { Purpose::Restore };
+                let restore = Some((args.from.clone(), restore::options_in(own_matches)));
+                Self { purpose, restore, ..given }
+            }
+            Some(Command::Recover(_)) => {
+                let recovery_jump = own_matches.get_one(recover::JUMP).copied();
+                Self { recovery_jump, ..Self::of(&cli.settings, cli.config.as_ref()) }
+            }
+            _ => Self::of(&cli.settings, cli.config.as_ref()),
+        };
+        let has_etcd_flags = own_matches.get_flag(super::TRANSLATED);
+        let forces_new_cluster = matches.get_flag(super::FORCED);
+        let member_flags = own_matches.get_one(super::MEMBER).cloned();
+        Ok((cli, Self { member_flags, has_etcd_flags, forces_new_cluster, ..given }))
+    }
+
+    fn of(settings: &Values, file: Option<&PathBuf>) -> Self {
+        let settings = settings.clone();
+        let file = file.cloned();
+        let has_flag = |flag: &clap::Arg| {
+            matches!(settings.origin(flag.get_long().unwrap_or_default()), Origin::Flag { .. })
+        };
+        let ignored = ignored_variables("BEACHD_", &Cli::command(), has_flag, std::env::vars_os());
+        Self { settings, file, purpose: Purpose::Run, ignored, ..Self::default() }
+    }
+
+    /// Warnings about environment variables that look like settings but are ignored, one sentence
+    /// each.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        self.ignored.iter().map(ToString::to_string).collect()
+    }
+
+    /// Refuses to create a data directory while a variable is misspelled. The user may have meant
+    /// another directory, or another cluster. A node with data still starts.
+    ///
+    /// # Errors
+    /// A sentence that names the variable.
+    pub fn check_new_directory(&self, disk: &dyn Disk, config: &Config) -> Result<(), String> {
+        let Some(variable) = self.ignored.iter().find(|it| it.is_misspelled) else { return Ok(()) };
+        let dir = config.data_dir();
+        if disk.list(&dir).is_ok_and(|files| files.iter().any(|file| file.name != "lost+found")) {
+            return Ok(());
+        }
+        Err(format!("{variable} Correct or unset it; nothing was created in {}", dir.display()))
+    }
+
+    /// `--revision-jump` of `beachd recover`.
+    #[must_use]
+    pub const fn recovery_jump(&self) -> Option<u64> {
+        self.recovery_jump
+    }
+
+    /// Makes the settings independent of the working directory, and of links in the path of the
+    /// data directory. The program around an embedded node may change both. The config file is read
+    /// now, and never again.
+    pub(crate) fn resolve_paths(&mut self, disk: &dyn Disk) -> io::Result<()> {
+        let mut problems = Vec::new();
+        if let Some(path) = &self.file {
+            let mut settings = read_file(path, disk, &mut problems);
+            if !problems.is_empty() {
+                // The next load reports them.
+                return Ok(());
+            }
+            settings.adopt(&self.settings, false);
+            (self.settings, self.file) = (settings, None);
+        }
+        self.settings.change_paths(|name, path| {
+            if name == super::settings::DATA_DIR.setting.name {
+                crate::commands::raft_dir::resolve(disk, path, |_| {})
+            } else {
+                std::path::absolute(path)
+            }
+        })
+    }
+
+    /// The config file, when there is one.
+    #[must_use]
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Reads the file, puts everything together, and checks it. Resolves names, which may take
+    /// long.
+    ///
+    /// # Errors
+    /// Every problem that was found.
+    pub fn load(&self, disk: &dyn Disk) -> Result<Config, Problems> {
+        self.load_with(disk, self.purpose, addresses::resolve)
+    }
+
+    /// Loads the settings again for a running daemon. The listen addresses change only with a
+    /// restart, so no name is resolved, and these addresses are meaningless in the result.
+    ///
+    /// # Errors
+    /// As [`Given::load`].
+    pub(crate) fn load_again(&self, disk: &dyn Disk) -> Result<Config, Problems> {
+        const SOMEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+        self.load_with(disk, Purpose::Run, |at| Ok(at.text.parse().unwrap_or(SOMEWHERE)))
+    }
+
+    /// The same settings for a node that runs with `config`. The node has changed its directory
+    /// since the start, and a reload must not report that as a change of the settings.
+    pub(crate) fn for_running(&self, config: &Config) -> Self {
+        Self { member: config.member.clone(), ..self.clone() }
+    }
+
+    /// The settings that etcd's flags leave to the data directory, if it has such flags.
+    fn member(
+        &self,
+        disk: &dyn Disk,
+        settings: &Values,
+        purpose: Purpose,
+    ) -> Result<Option<MemberSettings>, String> {
+        let (None, Some(flags)) = (&self.member, &self.member_flags) else {
+            return Ok(self.member.clone());
+        };
+        let mut settings = settings.clone();
+        settings.add_defaults();
+        let directory = Directory::read(disk, &settings);
+        MemberSettings::new(flags, purpose != Purpose::Run, &directory).map(Some)
+    }
+
+    fn load_with(
+        &self,
+        disk: &dyn Disk,
+        purpose: Purpose,
+        resolve: Resolve,
+    ) -> Result<Config, Problems> {
+        let mut problems = Vec::new();
+        let mut settings = match &self.file {
+            Some(path) => read_file(path, disk, &mut problems),
+            None => Values::default(),
+        };
+        settings.adopt(&self.settings, false);
+
+        // Without the node's number, the other checks would only report its absence.
+        let member = match self.member(disk, &settings, purpose) {
+            Ok(member) => member,
+            Err(why) => {
+                problems
+                    .push(Problem { origin: Origin::Default, error: ConfigError::BadForm(why) });
+                return Err(Problems(problems));
+            }
+        };
+        let mut warnings = Vec::new();
+        if let Some(member) = &member {
+            warnings = add_member(&mut settings, member);
+        }
+
+        let mut complete = settings.clone();
+        complete.add_defaults();
+        let log_dir = complete.find(&super::settings::RAFT_DIR);
+        let data_dir = complete.get(&super::settings::DATA_DIR);
+        let resources = Resources::measure(disk, &data_dir, log_dir.as_deref());
+        let checked = Config::new(&settings, purpose, resolve, resources);
+        let (mut config, mut errors) =
+            checked.map_or_else(|e| (None, e), |config| (Some(config), vec![]));
+        if let Some(config) = &mut config {
+            config.warnings.splice(..0, warnings);
+            config.member = member;
+            config.has_etcd_flags = self.has_etcd_flags;
+            config.forces_new_cluster = self.forces_new_cluster;
+        }
+        if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
+            config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
+            let lacks_name = settings.origin(CLUSTER_ID.setting.name) == Origin::Default;
+            if lacks_name && !restore::files::is_file(disk, from) {
+                let problem = match disk.exists(from) {
+                    Ok(false) => "does not exist; correct --from",
+                    _ => "is not a file, and the restore of a checkpoint needs --cluster-id NAME",
+                };
+                let why = format!("{} {problem}", from.display());
+                errors.push(ConfigError::BadForm(why));
+            }
+        }
+        problems.extend(errors.into_iter().map(|error| {
+            let setting = match &error {
+                ConfigError::BadValue { setting, .. } => setting,
+                ConfigError::NoAddress { listen_setting, .. } => listen_setting,
+                _ => "",
+            };
+            Problem { origin: settings.origin(setting), error }
+        }));
+        config.filter(|_| problems.is_empty()).ok_or(Problems(problems))
+    }
+}
+
+/// Reads the value of the hidden flag [`MEMBER`](super::MEMBER).
+pub(super) fn parse_member(json: &str) -> Result<MemberFlags, serde_json::Error> {
+    serde_json::from_str(json)
+}
+
+/// Adds the settings of a member as if they were flags. Returns the warnings.
+fn add_member(settings: &mut Values, member: &MemberSettings) -> Vec<String> {
+    let mut warnings = Vec::from_iter(member.warning.map(str::to_owned));
+    for (setting, text) in member.texts() {
+        let Some(text) = text else { continue };
+        let value = setting.form.parse(&text).expect("the plan writes the form of the setting");
+        let shown = |value| setting.form.show(value);
+        match settings.origin(setting.name) {
+            // A flag before `--` overrides those of etcd.
+            Origin::Flag { .. } => continue,
+            Origin::Environment { variable }
+                if settings.value(setting.name).map(shown) != Some(shown(&value)) =>
+            {
+                warnings.push(etcd_flags::ignored_variable(variable, &text));
+            }
+            _ => {}
+        }
+        settings.set(setting, value, Origin::Flag { flag: format!("--{}", setting.name) });
+    }
+    warnings
+}
+
+/// Reads as many settings from a file as possible, and adds the errors to `problems`.
+fn read_file(path: &Path, disk: &dyn Disk, problems: &mut Vec<Problem>) -> Values {
+    let text = match read_text(path, disk) {
+        Ok(text) => text,
+        Err(error) => {
+            problems.push(Problem { origin: Origin::Default, error });
+            return Values::default();
+        }
+    };
+    let line_at = |at: usize| 1 + text.as_bytes()[..at].iter().filter(|b| **b == b'\n').count();
+    let at = |at: usize| Origin::File { file: path.display().to_string(), line: line_at(at) };
+    let (table, errors) = DeTable::parse_recoverable(&text);
+    for error in errors {
+        let origin = at(error.span().map_or(0, |span| span.start));
+        // Only the first error of a line is reported, because the others may follow from it.
+        if problems.last().is_none_or(|last: &Problem| last.origin != origin) {
+            let found = error.span().and_then(|span| text[span.start..].chars().next());
+            let why = match found.filter(|found| !found.is_ascii()) {
+                Some(found) if !advice(found).is_empty() => {
+                    format!(
+                        "{} is not part of TOML; use the ASCII character",
+                        show_character(found)
+                    )
+                }
+                _ => error.message().replace('\n', ", "),
+            };
+            let error = ConfigError::BadForm(why);
+            problems.push(Problem { origin, error });
+        }
+    }
+    let mut entries: Vec<_> = table.get_ref().iter().collect();
+    entries.sort_by_key(|(key, _)| key.span().start);
+    let mut settings = Values::default();
+    for (key, value) in entries {
+        let origin = at(key.span().start);
+        let name = key.get_ref().as_ref();
+        if problems.iter().any(|problem| problem.origin == origin) {
+            continue;
+        }
+        let fault = if let Some(setting) = ALL.iter().find(|setting| setting.name == name) {
+            // Each entry is parsed separately, so that one wrong value does not hide another.
+            let entry = &text[key.span().start..value.span().end];
+            match setting.form.parse_entry(entry) {
+                Ok(value) => {
+                    settings.set(setting, value, origin);
+                    continue;
+                }
+                Err(why) => format!("{name}: {}", why.trim_end().replace('\n', ", ")),
+            }
+        } else {
+            let meant = nearest(name, ALL.iter().map(|setting| setting.name));
+            let meant = meant.map(|name| format!("; did you mean `{name}`?"));
+            format!("unknown setting `{name}`{}", meant.unwrap_or_default())
+        };
+        problems.push(Problem { origin, error: ConfigError::BadForm(fault) });
+    }
+    settings
+}
+
+pub(crate) fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigError> {
+    let bad =
+        |what: String| ConfigError::BadForm(format!("config file {}: {what}", path.display()));
+    let file = disk.open(path, OpenMode::Read)?;
+    // Some file systems do not report the length of a file.
+    let mut bytes = vec![0; MAX_CONFIG_BYTES as usize + 1];
+    let read = file.read_at(0, &mut bytes)?;
+    let len = file.len()?.max(read as u64);
+    if len > MAX_CONFIG_BYTES {
+        return Err(bad(format!("the file has {len} bytes, which is too long for a config file")));
+    }
+    bytes.truncate(read);
+    decode(&bytes, Decoding::UTF_8).map_err(bad)
+}

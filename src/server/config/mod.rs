@@ -1,0 +1,538 @@
+//! `beachd`'s settings: flag, environment, and config file name the same things.
+//!
+//! ```text
+//! --data-dir DIR   >   BEACHD_DATA_DIR=DIR   >   data-dir = "DIR" in the file   >   the default
+//! ```
+//!
+//! - `settings` has the table of all settings, with their defaults, ranges, and help. [`Values`]
+//!   holds the value of each setting.
+//! - [`Cli`] is the command line, with the environment as a fallback (clap reads both). [`Given`]
+//!   has its values and the config file, which can be read again. [`Config`] is the result:
+//!   complete, checked, with addresses resolved.
+//! - An unknown key in the file is an error that names the file and the line. So is a value of the
+//!   wrong form. All problems are reported together ([`Problems`]).
+//! - Everything refused here is wrong usage: exit code 2, before anything was opened or changed.
+//!
+//! Only etcd's flags make this module read the data directory, through the start plan. It does not
+//! resolve the names of other nodes, because `peers` resolves them for each attempt.
+
+mod addresses;
+pub(crate) mod budget;
+pub(crate) mod cautions;
+pub mod etcd_flags;
+pub(crate) mod exposure;
+pub(crate) mod form;
+mod given;
+mod help;
+pub(crate) mod process;
+pub(crate) mod reload;
+pub(crate) mod settings;
+mod show;
+pub(crate) mod sizes;
+pub(crate) mod start_plan;
+mod tls;
+mod values;
+
+pub(crate) use addresses::Addresses;
+pub(crate) use given::read_text;
+pub use given::{Given, Problem, Problems};
+pub use settings::manual;
+pub use show::{ShowArgs, ShowError, check_config, print_config};
+pub use values::{Origin, Shown, Values};
+
+use crate::commands::health::HealthArgs;
+use crate::commands::recover::RecoverArgs;
+use crate::commands::rejoin::RejoinArgs;
+use crate::commands::restore::{RestoreArgs, VerifyArgs};
+use crate::config::sizes::{Chosen, Resources, Sizes};
+use crate::config::start_plan::MemberSettings;
+use crate::net::tls_config::{TlsFiles, TlsOptions};
+use addresses::Resolve;
+use beachdb_base::NodeId;
+use beachdb_base::units::show_duration;
+use beachdb_env::os::path_parser;
+use beachdb_node::RestoreOptions;
+use beachdb_node::handshake::Expectations;
+use form::{FromValue, Value};
+use settings::{
+    ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, HTTP_URLS, INSECURE,
+    Key, LISTEN, LISTEN_URLS, LOG, MEMORY, MEMTABLE_SIZE, PEER_LISTEN, PEER_TLS_NAME,
+    REQUEST_MEMORY, SEGMENT_SIZE,
+};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+/// File descriptors that are not connections: listeners, epoll, log segments, sstables.
+pub(crate) const RESERVED_DESCRIPTORS: u64 = 1_024;
+
+/// The hidden flag that marks a command line as a translation of etcd's flags.
+pub(crate) const TRANSLATED: &str = "translated-from-etcd";
+/// The hidden flag that carries etcd's flags of the membership, as JSON.
+pub(crate) const MEMBER: &str = "member-flags-of-etcd";
+/// The hidden flag for etcd's `--force-new-cluster`. Plain `beachd` has `recover` instead.
+pub(crate) const FORCED: &str = "forced-by-etcd-flag";
+
+/// The command line.
+#[derive(clap::Parser, Debug, Default)]
+#[command(
+    name = "beachd",
+    version = beachdb_version::TEXT,
+    about = "The BeachDB daemon: a durable key-value database over TCP",
+    after_help = format!("{}\n\n{}", help::EXAMPLES, beachdb_base::units::NOTATION),
+    arg = clap::Arg::new(TRANSLATED).long(TRANSLATED).action(clap::ArgAction::SetTrue).global(true).hide(true),
+    arg = clap::Arg::new(MEMBER).long(MEMBER).value_parser(given::parse_member).global(true).hide(true),
+    arg = clap::Arg::new(FORCED).long(FORCED).action(clap::ArgAction::SetTrue).hide(true),
+    args_conflicts_with_subcommands = true,
+    subcommands = [
+        <DemoArgs as clap::CommandFactory>::command(),
+        clap::Command::new("etcd").about("Run with etcd's flags, variables, and default ports; `beachd etcd --help` lists them"),
+    ]
+)]
+pub struct Cli {
+    /// Read settings from this TOML file
+    #[arg(long, env = "BEACHD_CONFIG", value_name = "FILE", value_parser = path_parser())]
+    pub config: Option<PathBuf>,
+    /// The settings.
+    #[command(flatten)]
+    pub settings: Values,
+    /// Something other than running the daemon.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+}
+
+/// Run three nodes in a temporary directory, with a load, and with a page that can kill, pause,
+/// and isolate them
+#[derive(clap::Parser, Debug)]
+#[command(name = "demo", bin_name = "beachd demo", display_order = 0)]
+pub struct DemoArgs {
+    /// Port for clients. The page is at PORT+2, and node N has the four ports from PORT+100*N on.
+    /// Without this flag, the demo adds 1000 until all its ports are free
+    #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
+    pub port: u16,
+}
+
+/// What `beachd` does besides running, or first.
+#[derive(clap::Subcommand, Debug)]
+pub enum Command {
+    /// Create a new cluster from a backup, a snapshot of etcd, or a checkpoint
+    Restore(RestoreArgs),
+    /// Check every block of a backup, a checkpoint, or a data directory that is not in use;
+    /// changes nothing
+    Verify(VerifyArgs),
+    /// Move the damaged data of this node aside, so that the node can return to its cluster as a
+    /// new member
+    Rejoin(RejoinArgs),
+    /// Turn this node into a new single-node cluster if a majority of the voters is permanently
+    /// lost; can lose acknowledged writes
+    Recover(RecoverArgs),
+    /// Report every problem in the settings, with file and line; exit code 0 or 2. Does not open
+    /// the data directory
+    CheckConfig(ShowArgs),
+    /// Print every setting with its value and origin, as a config file or as JSON. Does not open
+    /// the data directory
+    PrintConfig(ShowArgs),
+    /// Check whether the node on this machine is alive; exit code 0 or 1. Use this as the health
+    /// check of a container
+    Health(HealthArgs),
+}
+
+/// The complete, checked configuration.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Every setting that has a value, defaults included.
+    settings: Values,
+    /// The first address of the client port.
+    pub listen: SocketAddr,
+    /// The first address of the peer port.
+    pub peer_listen: SocketAddr,
+    /// The first address of the HTTP port; none when it is off.
+    pub http: Option<SocketAddr>,
+    /// The certificates of the client port and the peer port.
+    pub tls: TlsFiles,
+    /// How a new data directory becomes a member.
+    pub formation: Formation,
+    /// The address for clients. `None` means the address of the client port.
+    pub advertise: Option<String>,
+    /// The address for other nodes. `None` means the address of the peer port.
+    pub advertise_peer: Option<String>,
+    /// All addresses as they were given. The public fields override the first ones.
+    addresses: Addresses,
+    pub(crate) tls_options: TlsOptions,
+    pub(crate) sizes: Sizes,
+    warnings: Vec<String>,
+    restore_options: RestoreOptions,
+    purpose: Purpose,
+    /// The settings that the start plan derived from etcd's flags.
+    member: Option<MemberSettings>,
+    has_etcd_flags: bool,
+    forces_new_cluster: bool,
+}
+
+/// The addresses at which others reach a region on this node; empty if they are unknown.
+#[derive(Clone, Debug)]
+pub(crate) struct Advertised {
+    pub client: String,
+    pub peer: String,
+}
+
+/// What the settings are for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Purpose {
+    /// A daemon that runs.
+    #[default]
+    Run,
+    /// `beachd restore`.
+    Restore,
+    /// The same with `--no-start`: no port is opened.
+    RestoreOnly,
+}
+
+/// How a new data directory becomes a member of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Formation {
+    /// The node forms a single-node cluster.
+    Alone,
+    /// The node forms a cluster with these nodes, which include itself. The values are peer
+    /// addresses.
+    Together(BTreeMap<NodeId, String>),
+    /// It waits to be added.
+    Join,
+}
+
+/// Why a setting cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file could not be read.
+    #[error("cannot read the config file: {0}")]
+    Unreadable(#[from] beachdb_env::IoError),
+    /// Not TOML, an unknown key, or a value of a wrong form.
+    #[error("{0}")]
+    BadForm(String),
+    /// A value that has the right form and cannot be used.
+    #[error("--{setting} {value}: {why}")]
+    BadValue {
+        /// The setting's name.
+        setting: &'static str,
+        /// Its value.
+        value: String,
+        /// Why not.
+        why: String,
+    },
+    /// The node listens on every address, so there is no single one to advertise.
+    #[error(
+        "--{listen_setting} {listen} means every address of this machine; name the one that others connect to with \
+         --{setting} HOST:PORT"
+    )]
+    NoAddress {
+        /// The setting that is missing.
+        setting: &'static str,
+        /// The one that listens.
+        listen_setting: &'static str,
+        /// Its value.
+        listen: SocketAddr,
+    },
+}
+
+/// Collects all problems, so that they are reported together.
+struct Checks(Vec<ConfigError>);
+
+impl Checks {
+    /// The value; `None` after an error.
+    fn take<T>(&mut self, result: Result<T, ConfigError>) -> Option<T> {
+        result.map_err(|e| self.0.push(e)).ok()
+    }
+}
+
+impl Config {
+    /// Fills in the defaults and checks every value.
+    fn new(
+        given: &Values,
+        purpose: Purpose,
+        resolve: Resolve,
+        resources: Resources,
+    ) -> Result<Self, Vec<ConfigError>> {
+        let mut settings = given.clone();
+        let mut warnings = addresses::warnings(given);
+        warnings.extend(tiny_cache_warning(given));
+        let s = &mut settings;
+        s.add_defaults();
+        let heartbeat = s.get(&HEARTBEAT);
+        let election_timeout = s.get(&ELECTION_TIMEOUT).max(4 * heartbeat);
+        s.set_default(&ELECTION_TIMEOUT, Some(Value::Time(election_timeout)));
+        let sizes = fit_sizes(s, resources);
+        // The identity comes first among the problems, then the addresses, the timing, and the
+        // rest.
+        let is_timing = |name: &str| ["heartbeat", "election-timeout"].contains(&name);
+        let mut checks = Checks(s.errors(|name| name == "node-id"));
+        let formation = addresses::formation(s);
+        let formation = checks.take(match purpose {
+            Purpose::Run => formation,
+            Purpose::Restore | Purpose::RestoreOnly => {
+                formation.and_then(|found| addresses::check_restore(s, found))
+            }
+        });
+        let texts = [&LISTEN, &PEER_LISTEN, &HTTP].map(|key| (key.setting.name, s.get(key)));
+        let [client, peer, http] = texts.each_ref().map(|(name, text)| (*name, text.as_str()));
+        if purpose != Purpose::RestoreOnly {
+            checks.0.extend(addresses::check_apart([client, peer, http]).err());
+        }
+        let [listen_urls, http_urls] = [&LISTEN_URLS, &HTTP_URLS]
+            .map(|key| checks.take(addresses::endpoints(s, key, resolve)).unwrap_or_default());
+        let listen = match client {
+            (_, "off") if !listen_urls.is_empty() => Some(Vec::new()),
+            port => checks.take(addresses::listens(port, resolve)),
+        };
+        let peer_listen = checks.take(addresses::listens(peer, resolve));
+        let http = match http {
+            (_, "off") => Some(Vec::new()),
+            port => checks.take(addresses::listens(port, resolve)),
+        };
+        let tls = checks.take(tls::read(s));
+        checks.0.extend(s.errors(is_timing));
+        let election_timeout = s.get(&ELECTION_TIMEOUT);
+        if election_timeout < 4 * heartbeat {
+            let why = format!(
+                "too short, expected at least four times --heartbeat, which is {}",
+                show_duration(heartbeat)
+            );
+            let value = show_duration(election_timeout);
+            checks.0.push(ConfigError::BadValue { setting: "election-timeout", value, why });
+        }
+        checks.0.extend(s.errors(|name| name != "node-id" && !is_timing(name)));
+        // The advertised addresses follow from these.
+        let (
+            Some((formation, listed)),
+            Some(listen),
+            Some(peer_listen),
+            Some(http),
+            Some((tls, tls_options)),
+        ) = (formation, listen, peer_listen, http, tls)
+        else {
+            return Err(checks.0);
+        };
+        let at = Addresses {
+            listen,
+            peer: peer_listen,
+            http,
+            listen_urls,
+            http_urls,
+            is_dual_stack: false,
+        };
+        let (listen, peer_listen) = (at.first_for_clients(), at.peer[0]);
+        let several = formation != Formation::Alone;
+        let client = ("advertise", "listen");
+        let given = s.find(&ADVERTISE);
+        let advertise = checks.take(addresses::advertised(client, given, None, listen, several));
+        let peer = ("advertise-peer", "peer-listen");
+        let given = s.find(&ADVERTISE_PEER);
+        let advertise_peer = addresses::advertised(peer, given, listed, peer_listen, several);
+        let advertise_peer = checks.take(advertise_peer);
+        if purpose != Purpose::RestoreOnly {
+            let insecure = s.get(&INSECURE);
+            let auth = s.get(&AUTH);
+            checks
+                .0
+                .extend(exposure::check_exposure(insecure, auth, &tls, &tls_options, &at).err());
+        }
+        let (Some(advertise), Some(advertise_peer), true) =
+            (advertise, advertise_peer, checks.0.is_empty())
+        else {
+            return Err(checks.0);
+        };
+        s.set_default(&ADVERTISE_PEER, advertise_peer.clone().map(Value::Text));
+        if tls.peer.is_none() {
+            s.set_default(&PEER_TLS_NAME, None);
+        }
+        Ok(Self {
+            settings,
+            listen,
+            peer_listen,
+            http: at.http.first().copied(),
+            addresses: at,
+            tls,
+            tls_options,
+            sizes,
+            formation,
+            advertise,
+            advertise_peer,
+            warnings,
+            restore_options: RestoreOptions::default(),
+            purpose,
+            member: None,
+            has_etcd_flags: false,
+            forces_new_cluster: false,
+        })
+    }
+
+    /// Where the ports listen.
+    pub(crate) fn addresses(&self) -> Addresses {
+        let with = |first, all: &[SocketAddr]| {
+            std::iter::once(first).chain(all.iter().skip(1).copied()).collect::<Vec<_>>()
+        };
+        Addresses {
+            listen: match &self.addresses.listen[..] {
+                [] => Vec::new(),
+                all => with(self.listen, all),
+            },
+            peer: with(self.peer_listen, &self.addresses.peer),
+            http: self.http.map(|first| with(first, &self.addresses.http)).unwrap_or_default(),
+            is_dual_stack: self.has_etcd_flags,
+            ..self.addresses.clone()
+        }
+    }
+
+    /// The configured addresses, or else these listen addresses. An address is empty if the node
+    /// listens on every address, or if its port is not chosen yet.
+    pub(crate) fn advertised(&self, at: &Addresses) -> Advertised {
+        let address = |given: &Option<String>, listen: SocketAddr| match given {
+            Some(given) => given.clone(),
+            None if listen.ip().is_unspecified() || listen.port() == 0 => String::new(),
+            None => listen.to_string(),
+        };
+        Advertised {
+            client: address(&self.advertise, at.first_for_clients()),
+            peer: address(&self.advertise_peer, at.peer[0]),
+        }
+    }
+
+    /// Whether the settings were translated from etcd's flags.
+    pub(crate) const fn has_etcd_flags(&self) -> bool {
+        self.has_etcd_flags
+    }
+
+    /// Whether the settings are those of `beachd restore`.
+    pub(crate) fn is_for_restore(&self) -> bool {
+        self.purpose != Purpose::Run
+    }
+
+    pub(crate) const fn forces_new_cluster(&self) -> bool {
+        self.forces_new_cluster
+    }
+
+    /// Whether etcd's flags name no peer address for a member, so that this one is only a guess.
+    pub(crate) fn guesses_peer_address(&self) -> bool {
+        self.has_etcd_flags && self.settings.origin(ADVERTISE_PEER.setting.name) == Origin::Default
+    }
+
+    /// Whether the operator has chosen an address at which other nodes reach this one.
+    pub(crate) fn has_peer_address(&self) -> bool {
+        let is_given = self.settings.origin(settings::PEER_LISTEN.setting.name) != Origin::Default;
+        self.advertise_peer.is_some() || is_given && self.peer_listen.port() != 0
+    }
+
+    /// What the settings say about the cluster of this node.
+    pub(crate) fn expectations(&self) -> Expectations {
+        match (&self.member, &self.formation) {
+            (Some(member), _) => member.expectations.clone(),
+            (None, Formation::Together(list)) => {
+                let others = list.iter().filter(|(node, _)| node.0 != self.get(&settings::NODE_ID));
+                Expectations::listing(others.map(|(_, address)| address.clone()).collect())
+            }
+            (None, _) => Expectations::default(),
+        }
+    }
+
+    /// The name of the node, if it has one.
+    pub(crate) fn node_name(&self) -> Option<String> {
+        self.settings.find(&settings::NODE_NAME)
+    }
+
+    /// The data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> PathBuf {
+        self.get(&settings::DATA_DIR)
+    }
+
+    /// The options of `beachd restore` that are not settings.
+    pub(crate) const fn restore_options(&self) -> &RestoreOptions {
+        &self.restore_options
+    }
+
+    /// The value of a setting that has a default. For addresses and certificates, use the fields.
+    pub(crate) fn get<T: FromValue>(&self, key: &Key<T>) -> T {
+        self.settings.get(key)
+    }
+
+    /// The values of all settings, including those without a default.
+    pub(crate) const fn values(&self) -> &Values {
+        &self.settings
+    }
+
+    /// Warnings about accepted settings that look like mistakes, one sentence each.
+    /// [`Given::warnings`] has the others.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Every setting, in the order of `--help`.
+    #[must_use]
+    pub fn shown(&self) -> Vec<Shown> {
+        self.settings.shown()
+    }
+
+    /// The name and value of each setting that is set, for STATUS. The paths of private keys are
+    /// left out.
+    #[must_use]
+    pub fn status(&self) -> serde_json::Value {
+        let shown = self.shown().into_iter().filter(|s| !s.name.ends_with("-key"));
+        let each = shown.filter_map(|Shown { name, value, .. }| {
+            let value = serde_json::to_value(value?).expect("every setting has a form in JSON");
+            Some((name.to_owned(), value))
+        });
+        serde_json::Value::Object(each.collect())
+    }
+
+    /// Takes over the settings of `fresh` that can change while the daemon runs, and no others.
+    pub(crate) fn adopt_live(&mut self, fresh: &Self) {
+        self.settings.adopt(&fresh.settings, true);
+    }
+
+    /// Takes over the settings of `fresh` that depend on the data directory, and no others.
+    pub(crate) fn adopt_member(&mut self, fresh: Self) {
+        let Some(member) = fresh.member else { return };
+        for (setting, _) in member.texts() {
+            self.settings.copy(setting, &fresh.settings);
+        }
+        self.formation = fresh.formation;
+        self.advertise_peer = fresh.advertise_peer;
+        self.member = Some(member);
+    }
+
+    /// The filter of the log. Blank text means the default.
+    #[must_use]
+    pub fn log(&self) -> String {
+        let filter = self.get(&LOG);
+        if filter.trim().is_empty() { "info".into() } else { filter }
+    }
+}
+
+/// A size without a unit means bytes. The ranges of all other sizes exclude this mistake.
+fn tiny_cache_warning(given: &Values) -> Option<String> {
+    let bytes = given.find(&CACHE).filter(|bytes| (1..=16 << 10).contains(bytes))?;
+    Some(format!("the cache has only {bytes} bytes; if you mean mebibytes, write {bytes}MiB"))
+}
+
+/// Derives the sizes, and makes them the defaults of their settings.
+fn fit_sizes(s: &mut Values, mut resources: Resources) -> Sizes {
+    resources.memory = s.find(&MEMORY).or(resources.memory);
+    let [memtable, cache, requests, segment] =
+        [&MEMTABLE_SIZE, &CACHE, &REQUEST_MEMORY, &SEGMENT_SIZE].map(|key| {
+            // A value outside its range is reported later, and must not overflow before.
+            s.find(key).map(|bytes| bytes.min(1 << 40))
+        });
+    let sizes = Sizes::derive(resources, Chosen { memtable, cache, requests, segment });
+    for (key, bytes) in [
+        (&MEMTABLE_SIZE, sizes.memtable),
+        (&CACHE, sizes.cache),
+        (&REQUEST_MEMORY, sizes.requests),
+        (&SEGMENT_SIZE, sizes.segment),
+    ] {
+        s.set_default(key, Some(Value::Number(bytes)));
+    }
+    sizes
+}
+
+#[cfg(test)]
+pub(crate) mod tests;
