@@ -6,9 +6,8 @@
 //!   stays until a client clears it.
 
 use crate::call::Call;
-use crate::cluster::summary;
 use crate::messages::{AlarmMember, AlarmRequest, AlarmResponse};
-use crate::{Code, Status};
+use crate::{Code, Status, users};
 use beachdb_base::access::AccessChange;
 use beachdb_proto::Summary;
 
@@ -48,14 +47,14 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
         }
         (DEACTIVATE, NOSPACE) => {
             call.catch_up().await?;
-            let status = summary(call).await?;
+            let status = call.summary().await?;
             status.alarms.contains(&member_id).then_some(false)
         }
         (DEACTIVATE, _) => None,
         _ => return Err(Status::own(Code::InvalidArgument, "unknown action for an alarm")),
     };
     if let Some(on) = on {
-        call.change_access(AccessChange::Alarm { member: member_id, on }).await?;
+        users::change_access(call, AccessChange::Alarm { member: member_id, on }).await?;
     }
     let alarms = on.map(|_| AlarmMember { member_id, alarm }).into_iter().collect();
     Ok(AlarmResponse { header: call.last_header(), alarms })
@@ -63,7 +62,7 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
 
 /// Lists the alarms without asking the leader, so that a node can always report its own alarms.
 async fn list(call: &Call, kind: i32) -> Result<AlarmResponse, Status> {
-    let status = summary(call).await?;
+    let status = call.summary().await?;
     let own = own(&status).map(|(alarm, _)| (call.view().member_id, alarm));
     let all: std::collections::BTreeSet<_> =
         status.alarms.iter().map(|&member| (member, NOSPACE)).chain(own).collect();

@@ -8,22 +8,22 @@
 use crate::Api;
 use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
-use crate::deflection::{self, Attempt, Availability, DEFLECTED, Deflections, Departures, Retry};
-use crate::login::{self, CallLogin, Logins};
-use crate::memory::NodeMemory;
-use crate::messages::{HeaderResponse, Message, ResponseHeader};
-use crate::observer::{CallReports, CallStart};
-use crate::range::CountCache;
-use crate::route::Method;
-use crate::{Code, Codec, Condition, NodeView, Opening, Output, Status};
-use beachdb_base::access::AccessEntry;
-use beachdb_base::access::{AccessChange, SERVER_USER};
+use crate::count_cache::CountCache;
+use crate::deflection::{Attempt, Availability, DEFLECTED, Deflections, Departures};
+use crate::deflection::{MAX_WAIT_NS, Retry};
+use crate::messages::{Message, ResponseHeader};
+use crate::method::Method;
+use crate::observer::{CallReports, CallStart, Counted, WatchFigure};
+use crate::port::NodeMemory;
+use crate::token::LoginInputs;
+use crate::{Code, Codec, Condition, NodeView, Opening, Rope, Status};
+use beachdb_base::access::{Account, SERVER_USER, TokenHash};
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::{Description, History, Refusal, Reply, Subject, found_bytes};
+use beachdb_proto::{Description, History, Refusal, Reply, Subject, Summary, found_bytes};
 use beachdb_proto::{Effect, ErrorCode, Response};
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use slotmap::{Key, SlotMap};
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -44,6 +44,18 @@ slotmap::new_key_type! {
     /// A call of one connection. The default value identifies no call.
     pub struct CallId;
     pub(crate) struct TaskId;
+}
+
+/// What the client of a call receives.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Output {
+    /// One response with its framing. The first one follows a head with status 200.
+    Message(Rope),
+    /// The end of the responses. In gRPC, the trailers carry the status. In JSON, the last message
+    /// has already reported any error.
+    End(Status),
+    /// The only response of a JSON call: its status with the text, and its body.
+    Whole((u16, &'static str), Bytes),
 }
 
 /// The future of a task. If it fails, its call ends with this error.
@@ -126,6 +138,48 @@ pub(crate) struct CallState {
     pub login: Option<Box<CallLogin>>,
 }
 
+/// The login of one call.
+#[derive(Default)]
+pub(crate) struct CallLogin {
+    pub token: Option<String>,
+    /// The user's name that Authenticate asks about.
+    pub name: Option<String>,
+    /// `None` while the call waits for [`Logins::run`].
+    pub answer: Option<Option<Account>>,
+    pub inputs: Option<LoginInputs>,
+    /// The user of the call's requests.
+    pub account: Option<Account>,
+    /// The token is invalid, so each request of the call is refused.
+    pub is_refused: bool,
+}
+
+impl CallLogin {
+    /// The id of the user; 0 without one.
+    pub fn user_id(&self) -> Result<u64, Status> {
+        if self.is_refused {
+            return Err(Status::BAD_TOKEN);
+        }
+        Ok(self.account.as_ref().map_or(0, |account| account.id))
+    }
+}
+
+/// The lookups of users for the calls of one connection.
+#[derive(Default)]
+pub(crate) struct Logins {
+    /// The calls that need a lookup.
+    pub pending: Vec<CallId>,
+    /// The user of the client's certificate.
+    pub certified: Option<Account>,
+    /// The user of the last call; 0 for none.
+    pub last_user: u64,
+    /// The time of the last lookup, in seconds since 1970.
+    pub unix_s: u64,
+    /// The tokens whose use was sent to the node since the last periodic lookup, each with the time
+    /// that this use replaces.
+    pub recorded: BTreeSet<(TokenHash, Option<u64>)>,
+    pub ticks: u32,
+}
+
 /// The state that the tasks of a connection share with [`Calls`](crate::Calls). No borrow of it
 /// lasts across a wait.
 #[derive(Default)]
@@ -191,6 +245,16 @@ impl Shared {
     /// The state of a call; `None` if the call has ended.
     pub fn call(&mut self, id: CallId) -> Option<&mut CallState> {
         self.calls.get_mut(id)?.as_deref_mut()
+    }
+
+    /// The time after which a call is refused. With `None`, it waits for a leader.
+    fn plan_deflection(&mut self, attempt: Attempt) -> Option<u64> {
+        // A client that retries often survives a second refusal. Its calls need not wait because
+        // other clients have made equal ones.
+        if attempt.retry == Retry::Often {
+            return self.deflections.plan(attempt);
+        }
+        self.departures.plan(&mut self.api.deflections.borrow_mut(), attempt)
     }
 
     /// Queues a request for whose reply no task waits.
@@ -426,6 +490,11 @@ impl Call {
         held
     }
 
+    /// Adds to a figure of the watches until the result is dropped.
+    pub fn count(&self, figure: WatchFigure, count: usize) -> Counted {
+        Counted::new(&self.shared().reports, figure, count)
+    }
+
     /// The header of a response about the state at `revision`.
     pub fn header(&self, revision: SequenceNumber) -> Option<ResponseHeader> {
         let NodeView { cluster_id, member_id, term, .. } = self.view();
@@ -643,10 +712,20 @@ impl Call {
         if self.is_server { Ok(SERVER_USER) } else { own.map_or(Ok(0), CallLogin::user_id) }
     }
 
+    /// Whether its user passes `test`. Every call passes unless logins are required.
+    pub fn user_passes(&self, test: impl FnOnce(&Account) -> bool) -> bool {
+        let shared = &mut *self.shared();
+        !shared.view.requires_login
+            || shared
+                .call(self.id)
+                .and_then(|it| it.login.as_ref()?.account.as_ref())
+                .is_some_and(test)
+    }
+
     /// Refuses a client that is not an admin. The node checks this for each admin command, so only
     /// a call that sends none needs this check.
     pub fn require_admin(&self) -> Result<(), Status> {
-        let is_admin = self.is_server || login::user_passes(self, |user| user.is_admin);
+        let is_admin = self.is_server || self.user_passes(|user| user.is_admin);
         if is_admin { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
     }
 
@@ -673,14 +752,69 @@ impl Call {
         }
     }
 
+    /// The node's own status.
+    pub async fn summary(&self) -> Result<Summary, Status> {
+        match self.describe(Subject::Status).await? {
+            Description::Status(summary) => Ok(summary),
+            _ => Err(unexpected()),
+        }
+    }
+
     /// Fails if the node is cut off, and the client should retry this call at another node.
     pub async fn deflect(&self, checksum: u32) -> Result<(), Status> {
-        if !self.shared().availability.is_cut_off() {
+        let Availability::CutOff { is_first } = self.shared().availability else { return Ok(()) };
+        if self.retry == Retry::Once && !is_first {
             return Ok(());
         }
+
         let Self { method, retry, limit_ns: timeout_ns, .. } = *self;
         let attempt = Attempt { at: self.now(), method, checksum, retry, timeout_ns };
-        Box::pin(deflection::deflect(self, attempt)).await
+        let Some(wait_ns) = self.shared().plan_deflection(attempt) else { return Ok(()) };
+        if wait_ns > 0 {
+            Box::pin(self.delay_deflection(wait_ns)).await;
+        }
+        if self.shared().availability.is_cut_off() { Err(DEFLECTED) } else { Ok(()) }
+    }
+
+    /// Returns early if the node reaches its majority.
+    async fn delay_deflection(&self, wait_ns: u64) {
+        // The time of a turn is taken before its reads, so the wait begins in the next turn.
+        let arrived_at = self.now();
+        while self.now() <= arrived_at {
+            self.sleep_until(arrived_at.plus(1)).await;
+        }
+        let until = self.now().plus(wait_ns);
+        while self.now() < until && self.shared().availability.is_cut_off() {
+            self.sleep_until(until).await;
+        }
+    }
+
+    /// Whether the node might refuse this request only because it has no leader.
+    fn must_wait(&self, ask: &Ask) -> bool {
+        let shared = self.shared();
+        !shared.view.has_leader
+            && shared.barrier.is_none()
+            && !self.needs_leader
+            && ask.needs_leader()
+    }
+
+    async fn wait_for_leader(&self, ask: &Ask, deadline: Nanos) -> Result<(), Status> {
+        let _held = self.hold(ask.memory_bytes());
+        let wait_ns = deadline.since(self.now()).min(MAX_WAIT_NS);
+        let is_decided = self.wait_until(wait_ns, |_| !self.must_wait(ask)).await;
+        if is_decided { Ok(()) } else { Err(Status::TIMED_OUT) }
+    }
+
+    /// Returns false if the time has passed first.
+    pub async fn wait_until(&self, wait_ns: u64, is_met: impl Fn(NodeView) -> bool) -> bool {
+        let began = self.now();
+        while !is_met(self.view()) {
+            if self.now().since(began) >= wait_ns {
+                return false;
+            }
+            self.sleep().await;
+        }
+        true
     }
 
     /// Returns the checksum of the call's body, if the call may be deflected. It does so only once.
@@ -695,9 +829,9 @@ impl Call {
         if let Some(checksum) = checksum {
             self.deflect(checksum).await?;
         }
-        if crate::outage::must_wait(self, &ask) {
+        if self.must_wait(&ask) {
             let deadline = if self.method.is_long() { Nanos::MAX } else { self.deadline };
-            Box::pin(crate::outage::wait_for_leader(self, &ask, deadline)).await?;
+            Box::pin(self.wait_for_leader(&ask, deadline)).await?;
         }
         {
             let shared = &mut *self.shared();
@@ -752,24 +886,6 @@ impl Call {
             Response::Txn(result) => Ok(result.seq),
             _ => Err(unexpected()),
         }
-    }
-
-    /// Changes users, roles, or alarms.
-    pub async fn change_access(&self, change: AccessChange) -> Result<HeaderResponse, Status> {
-        // The encoder does not check the limits.
-        let encoded = change.encode();
-        match AccessChange::decode(&encoded) {
-            Ok(decoded) if decoded == change => {}
-            Ok(_) => return Err(Status::TOO_LARGE),
-            Err(error) => return Err(Status::own(Code::InvalidArgument, error)),
-        }
-        if self.view().floor.is_none() {
-            // The change uses revisions. If the history began after them, a watch from revision 1
-            // would fail.
-            crate::watch::history_floor(self, Rc::new((Vec::new(), vec![0]))).await?;
-        }
-        self.ask(Ask::Change(AccessEntry::Change(change).into(), encoded.len())).await?;
-        Ok(HeaderResponse { header: self.last_header() })
     }
 
     /// Executes a transaction. With `is_stale`, a read-only transaction reads this node's state

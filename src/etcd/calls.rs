@@ -10,23 +10,21 @@
 //! - [`Calls::held_bytes`] counts all memory whose size a client controls.
 
 use crate::ask::Ask;
-use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent, Work};
+use crate::call::{Call, CallId, CallState, Logins, Sent, Shared, Unsent, Work};
 use crate::deflection::{Availability, Retry};
-use crate::login::Logins;
 use crate::memory::FEW_BYTES;
+use crate::method::Method;
 use crate::observer::CallStart;
-use crate::route::Method;
 use crate::{Api, NodePort};
 use crate::{
-    Code, Codec, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease, login,
-    members, probe, range, roles, snapshot, users, watch,
+    Code, Codec, Opening, Output, Refusal, Status, alarm, cluster, election, kv, lease, login,
+    members, range, roles, snapshot, users, watch,
 };
+use beachdb_base::Nanos;
 use beachdb_base::access::SERVER_USER;
 use beachdb_base::checksum;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_proto::{Reply, Response};
-use bytes::Bytes;
 use slotmap::Key;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -38,62 +36,6 @@ const MAX_PAGES: usize = MAX_CONNECTION_IN_FLIGHT / 2;
 const TASKS_PER_RUN: usize = 1_024;
 /// A run also ends after it has decoded this many bytes.
 const DECODED_BYTES_PER_RUN: usize = 256 << 10;
-
-/// The state of the node that a call can read without a request.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct NodeView {
-    /// The uid of its cluster.
-    pub cluster_id: u64,
-    /// Its number.
-    pub member_id: u64,
-    /// Its term.
-    pub term: u64,
-    /// The last sequence number that it has applied.
-    pub last_seq: SequenceNumber,
-    /// The oldest sequence number at which it can read.
-    pub oldest_seq: SequenceNumber,
-    /// The history floor; `None`: the history has not begun.
-    pub floor: Option<SequenceNumber>,
-    /// From this revision on, every deleted key is known to have existed.
-    pub only_real_deletes_from: SequenceNumber,
-    /// Whether only changes of keys add a revision.
-    pub numbers_keys_only: bool,
-    /// Whether it has failed to read an sstable.
-    pub has_read_fault: bool,
-    /// Whether it knows a leader.
-    pub has_leader: bool,
-    /// Whether it has just started, or waits to be added to a cluster.
-    pub is_starting: bool,
-    /// How long an election may take.
-    pub election_timeout_ns: u64,
-    /// Whether clients must log in.
-    pub requires_login: bool,
-    /// The maximum length of each list of a transaction.
-    pub max_txn_ops: usize,
-    /// The maximum memory that the calls of one connection may collect for their responses.
-    pub max_held_bytes: usize,
-    /// The region of this port, unless it is region 1. The API needs one order of revisions, so
-    /// only region 1 serves it.
-    pub further_region: Option<RegionId>,
-    /// Whether the keys are split into several regions.
-    pub has_other_regions: bool,
-    /// Whether clients use TLS.
-    pub is_tls: bool,
-    /// Whether the nodes use TLS.
-    pub is_peer_tls: bool,
-}
-
-/// What the client of a call receives.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Output {
-    /// One response with its framing. The first one follows a head with status 200.
-    Message(Rope),
-    /// The end of the responses. In gRPC, the trailers carry the status. In JSON, the last message
-    /// has already reported any error.
-    End(Status),
-    /// The only response of a JSON call: its status with the text, and its body.
-    Whole((u16, &'static str), Bytes),
-}
 
 /// Runs the calls of one connection. It takes their bodies and the node's replies, and produces
 /// requests and [`Output`]s.
@@ -507,7 +449,7 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     }
     match opening.method {
         Method::Version => cluster::version(call),
-        Method::HttpHealth(probe) => Box::pin(probe::serve(call, probe)).await,
+        Method::HttpHealth(probe) => Box::pin(crate::health::probe(call, probe)).await,
         Method::Health => call.unary(crate::health::check).await,
         Method::HealthWatch => Box::pin(crate::health::watch(call)).await,
         Method::Authenticate => call.unary(login::authenticate).await,
@@ -521,7 +463,7 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         Method::AuthStatus => call.unary(login::status).await,
         method => {
             login::identify(call).await?;
-            if !login::user_passes(call, |_| true) {
+            if !call.user_passes(|_| true) {
                 // This read is refused before the message is decoded. The node counts a missing
                 // login, and is unavailable if it may lack the user of the client's certificate.
                 let refusal = Box::pin(call.last_seq(true)).await.err().unwrap_or(Status::NO_USER);

@@ -8,7 +8,7 @@ use crate::range::{Read, after, check_kept};
 use crate::{Code, Output, Status, watch};
 use beachdb_base::{Nanos, NodeId, SequenceNumber, checksum};
 use beachdb_proto::{AdminRequest, Response};
-use beachdb_proto::{Description, Subject, Summary};
+use beachdb_proto::{Description, Subject};
 use bytes::Bytes;
 
 /// Defragment leaves at least this much of its timeout for the response.
@@ -16,25 +16,18 @@ const RESPONSE_NS: u64 = 1_000_000_000;
 /// How often Defragment asks whether the compaction has ended.
 const POLL_NS: u64 = 100_000_000;
 
-pub(crate) async fn summary(call: &Call) -> Result<Summary, Status> {
-    match call.describe(Subject::Status).await? {
-        Description::Status(summary) => Ok(summary),
-        _ => Err(unexpected()),
-    }
-}
-
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
     let Description::Stats { table_bytes, room_bytes, .. } = call.describe(Subject::Stats).await?
     else {
         return Err(unexpected());
     };
     let is_learner = crate::members::is_learner(call).await?;
-    let status = summary(call).await?;
+    let status = call.summary().await?;
 
     let db_size = (table_bytes + status.memtable_bytes) as i64;
     let mut errors = crate::alarm::errors(&status);
     errors.extend(status.leader.is_none().then(|| Status::NO_LEADER.message.into_owned()));
-    errors.extend(call.shared().barrier.map(crate::probe::in_state));
+    errors.extend(call.shared().barrier.map(crate::health::in_state));
     let version = call.shared().api.settings.version;
     let mut response = StatusResponse {
         header: call.last_header(),

@@ -24,10 +24,8 @@
 //! Invariant: a call is refused only before it has changed anything, and only if its client is
 //! known to [retry](Retry). Only a connection that ends refuses the unstarted calls of any client.
 
-use crate::call::{Call, Shared};
-use crate::outage::MAX_WAIT_NS;
-use crate::route::Method;
-use crate::{Code, Head, Status};
+use crate::method::Method;
+use crate::{Code, Status};
 use beachdb_base::Nanos;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -62,6 +60,8 @@ impl Availability {
     }
 }
 
+/// A request waits this long for a leader at most, as in etcd.
+pub(crate) const MAX_WAIT_NS: u64 = 7_000_000_000;
 /// The node delays the refusal of a call with a timeout by this time. The delay must exceed the
 /// time between a client's choice of a deadline and its call. It must also be short, or the
 /// client's other calls advance its round robin back to this node.
@@ -89,26 +89,6 @@ pub(crate) enum Retry {
     Often,
 }
 
-impl Retry {
-    pub fn of_grpc(head: &impl Head, method: Method) -> Self {
-        // The library appends its name to that of the application.
-        let library = head.header("user-agent").and_then(|names| names.rsplit(' ').next());
-        if !library.is_some_and(|name| name.starts_with("grpc-go/")) {
-            return Self::Unknown;
-        }
-
-        let is_etcd_client = head.header("client-api-version").is_some();
-        match method {
-            Method::Range | Method::Watch | Method::LeaseKeepAlive if is_etcd_client => Self::Often,
-            Method::Range | Method::RangeStream => Self::Once,
-            Method::Put | Method::DeleteRange | Method::Txn => Self::Once,
-            Method::LeaseGrant | Method::LeaseRevoke => Self::Once,
-            // Another call may change something before its first request that needs a leader.
-            _ => Self::Unknown,
-        }
-    }
-}
-
 /// One arrival of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempt {
@@ -130,38 +110,6 @@ impl Attempt {
     }
 }
 
-/// Fails if the client should retry this call at another node. It returns as soon as the node
-/// reaches its majority.
-pub(crate) async fn deflect(call: &Call, attempt: Attempt) -> Result<(), Status> {
-    let Availability::CutOff { is_first } = call.shared().availability else { return Ok(()) };
-    if attempt.retry == Retry::Once && !is_first {
-        return Ok(());
-    }
-
-    let Some(wait_ns) = plan(&mut call.shared(), attempt) else { return Ok(()) };
-
-    if wait_ns > 0 {
-        // The time of a turn is taken before its reads, so the wait begins in the next turn.
-        while call.now() <= attempt.at {
-            call.sleep_until(attempt.at.plus(1)).await;
-        }
-        let until = call.now().plus(wait_ns);
-        while call.now() < until && call.shared().availability.is_cut_off() {
-            call.sleep_until(until).await;
-        }
-    }
-    if call.shared().availability.is_cut_off() { Err(DEFLECTED) } else { Ok(()) }
-}
-
-fn plan(shared: &mut Shared, attempt: Attempt) -> Option<u64> {
-    // A client that retries often survives a second refusal. Its calls need not wait because other
-    // clients have made equal ones.
-    if attempt.retry == Retry::Often {
-        return shared.deflections.plan(attempt);
-    }
-    shared.departures.plan(&mut shared.api.deflections.borrow_mut(), attempt)
-}
-
 /// The refused calls of one connection that have not returned to the node.
 #[derive(Debug, Default)]
 pub(crate) struct Departures {
@@ -172,7 +120,7 @@ pub(crate) struct Departures {
 }
 
 impl Departures {
-    fn plan(&mut self, node: &mut Deflections, attempt: Attempt) -> Option<u64> {
+    pub fn plan(&mut self, node: &mut Deflections, attempt: Attempt) -> Option<u64> {
         let now = attempt.at;
         while let Some(old) = self.observed.pop_front_if(|it| now.since(it.at) >= SHORT_MEMORY_NS) {
             if node.refusals.get(&old.key()).is_some_and(|refusals| !refusals.has_equal) {
@@ -222,7 +170,7 @@ pub struct Deflections {
 impl Deflections {
     /// Returns the time after which a call is refused, and remembers that refusal. With `None`, the
     /// call waits for a leader.
-    fn plan(&mut self, attempt: Attempt) -> Option<u64> {
+    pub fn plan(&mut self, attempt: Attempt) -> Option<u64> {
         let Attempt { at, method, retry, timeout_ns, .. } = attempt;
         self.expire(at);
         let precise_ns = timeout_ns.filter(|ns| *ns < PRECISE_TIMEOUT_NS);

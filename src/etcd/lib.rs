@@ -13,6 +13,7 @@
 //! | [`flags`] | etcd's flags, variables, and config file |
 //! | `json` | the JSON form of a field |
 //! | `transport` | [`EtcdPort`]: gRPC, JSON over HTTP/1.1, and WebSockets, without a socket |
+//! | `method` | the table of all calls |
 //! | `route` | maps an HTTP request to a call, or refuses it |
 //! | `codec` | where the messages of a body begin and end |
 //! | `status` | etcd's errors |
@@ -24,6 +25,7 @@
 //! | `outage` | calls at a node that is starting or has no leader |
 //! | `timeout` | the time limit that a client sets for a call that waits |
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
+//! | `count_cache` | the counts of the ranges that a client reads in pages |
 //! | `watch`, `events` | streams of watches; changes as events |
 //! | `encoded_events` | one encoding of the same events for all watchers |
 //! | `login`, `token` | the user of a call; the token that Authenticate returns |
@@ -52,6 +54,7 @@ mod call;
 mod calls;
 mod cluster;
 mod codec;
+mod count_cache;
 mod deflection;
 mod election;
 mod encoded_events;
@@ -65,6 +68,7 @@ mod login;
 mod members;
 mod memory;
 pub mod messages;
+mod method;
 mod observer;
 mod outage;
 mod port;
@@ -86,19 +90,17 @@ mod watch;
 
 pub use bolt::Source;
 pub use call::CallId;
-pub use calls::NodeView;
-pub(crate) use calls::{Calls, Output};
+pub(crate) use call::Output;
+pub(crate) use calls::Calls;
 pub(crate) use codec::{Codec, Rope};
 pub use deflection::Availability;
 pub use encoded_events::EncodedEvents;
-pub use memory::NodeMemory;
 pub use observer::WatchFigure;
 pub use observer::{CallObserver, GrpcMethod};
-pub use port::{Api, ApiSettings, NodePort};
+pub use port::{Api, ApiSettings, NodeMemory, NodePort, NodeView, ScratchFile, ScratchJob};
 pub use probe::{Condition, Probe, ReadFailures};
 pub(crate) use route::{Head, Opening, Refusal};
 pub use route::{host_name, is_browser};
-pub use scratch::{ScratchFile, ScratchJob};
 pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};
 pub use snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wal};
 pub use status::{Code, Status};

@@ -9,7 +9,7 @@
 
 use crate::NodePort;
 use crate::ask::Ask;
-use crate::call::{Call, CallId, Shared, unexpected};
+use crate::call::{Call, CallId, CallLogin, Logins, Shared, unexpected};
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
 use crate::token::{Credentials, LoginInputs};
 use crate::{Code, Status};
@@ -19,52 +19,9 @@ use beachdb_base::access::{
     TokenUse, Verifier,
 };
 use beachdb_proto::Response;
-use std::collections::BTreeSet;
 
 /// The tokens of open calls are looked up again after this many ticks, which take about a minute.
 const TICKS_PER_LOOKUP: u32 = 64;
-
-/// The login of one call.
-#[derive(Default)]
-pub(crate) struct CallLogin {
-    token: Option<String>,
-    /// The user's name that Authenticate asks about.
-    name: Option<String>,
-    /// `None` while the call waits for [`Logins::run`].
-    answer: Option<Option<Account>>,
-    inputs: Option<LoginInputs>,
-    /// The user of the call's requests.
-    account: Option<Account>,
-    /// The token is invalid, so each request of the call is refused.
-    is_refused: bool,
-}
-
-impl CallLogin {
-    /// The id of the user; 0 without one.
-    pub fn user_id(&self) -> Result<u64, Status> {
-        if self.is_refused {
-            return Err(Status::BAD_TOKEN);
-        }
-        Ok(self.account.as_ref().map_or(0, |account| account.id))
-    }
-}
-
-/// The lookups of users for the calls of one connection.
-#[derive(Default)]
-pub(crate) struct Logins {
-    /// The calls that need a lookup.
-    pending: Vec<CallId>,
-    /// The user of the client's certificate.
-    certified: Option<Account>,
-    /// The user of the last call; 0 for none.
-    last_user: u64,
-    /// The time of the last lookup, in seconds since 1970.
-    unix_s: u64,
-    /// The tokens whose use was sent to the node since the last periodic lookup, each with the time
-    /// that this use replaces.
-    recorded: BTreeSet<(TokenHash, Option<u64>)>,
-    ticks: u32,
-}
 
 impl Logins {
     /// The login of a new call.
@@ -241,12 +198,6 @@ async fn user_of_token(call: &Call) -> Result<Option<Account>, Status> {
         }
         account => Ok(account),
     }
-}
-
-/// Whether the user of a call passes `test`. Every call passes unless logins are required.
-pub(crate) fn user_passes(call: &Call, test: impl FnOnce(&Account) -> bool) -> bool {
-    !call.view().requires_login
-        || with_login(call, |login| login.account.as_ref().is_some_and(test)).unwrap_or(false)
 }
 
 /// The name of the call's user; `None` without a login.

@@ -20,17 +20,6 @@ pub(crate) const FEW_BYTES: usize = 16 << 10;
 /// A download may keep its memory from others for this long while its client reads nothing.
 const STALLED_NS: u64 = 15_000_000_000;
 
-/// The memory of the node, as one connection sees it.
-#[derive(Clone, Copy, Debug)]
-pub struct NodeMemory {
-    /// The limit on the requests and calls of all connections.
-    pub limit: usize,
-    /// The part of it that the other connections hold.
-    pub others: usize,
-    /// The unsent replies of all connections.
-    pub unsent: usize,
-}
-
 impl Shared {
     /// The memory of this connection's calls, without their replies.
     pub fn working_bytes(&self) -> usize {

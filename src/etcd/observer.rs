@@ -2,8 +2,7 @@
 //!
 //! As in etcd, a JSON call counts as the gRPC call that it stands for. The pages do not count.
 
-use crate::call::Call;
-use crate::route::Method;
+use crate::method::Method;
 use crate::{Code, Opening};
 use beachdb_base::Nanos;
 use std::rc::Rc;
@@ -89,8 +88,8 @@ pub(crate) struct Counted {
 }
 
 impl Counted {
-    pub fn new(call: &Call, figure: WatchFigure, count: usize) -> Self {
-        let observer = call.shared().reports.observer.clone();
+    pub fn new(reports: &CallReports, figure: WatchFigure, count: usize) -> Self {
+        let observer = reports.observer.clone();
         let mut counted = Self { observer, figure, count: 0 };
         counted.set(count);
         counted

@@ -13,18 +13,13 @@
 //!
 //! The server [ticks](crate::Calls::tick) when the node becomes ready, which ends these waits.
 
-use crate::ask::Ask;
 use crate::call::Call;
-use crate::route::Method;
-use crate::{NodeView, Opening, Status};
-use beachdb_base::Nanos;
+use crate::method::Method;
+use crate::{Opening, Status};
 
 /// A stream with `hasleader` ends after this many election timeouts without a leader. A client does
 /// not reopen such a watch, so an ordinary election must not end it.
 const STREAM_TIMEOUTS: u64 = 2;
-/// A request waits this long for a leader at most, as in etcd.
-pub(crate) const MAX_WAIT_NS: u64 = 7_000_000_000;
-
 /// Waits while the node is starting, and then applies `hasleader`.
 pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> {
     let is_probe = matches!(
@@ -38,7 +33,7 @@ pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> 
     if !is_probe {
         let is_patient = opening.method.is_long() && !opening.needs_leader;
         let wait_ns = if is_patient { u64::MAX } else { opening.timeout_ns };
-        wait_until(call, wait_ns, |view| !view.is_starting).await;
+        call.wait_until(wait_ns, |view| !view.is_starting).await;
     }
     if opening.needs_leader && matches!(opening.method, Method::Watch | Method::Authenticate) {
         // The clients of a leader that stops move their watches while its successor is elected.
@@ -70,32 +65,7 @@ async fn end_without_leader(call: Call) -> Result<(), Status> {
 /// Returns false if the node has no leader for longer than an ordinary election takes.
 async fn wait_for_election(call: &Call) -> bool {
     let patience_ns = STREAM_TIMEOUTS * call.view().election_timeout_ns;
-    wait_until(call, patience_ns, |view| view.has_leader).await
-}
-
-/// Whether the node might refuse this request only because it has no leader.
-pub(crate) fn must_wait(call: &Call, ask: &Ask) -> bool {
-    let shared = call.shared();
-    !shared.view.has_leader && shared.barrier.is_none() && !call.needs_leader && ask.needs_leader()
-}
-
-pub(crate) async fn wait_for_leader(call: &Call, ask: &Ask, deadline: Nanos) -> Result<(), Status> {
-    let _held = call.hold(ask.memory_bytes());
-    let wait_ns = deadline.since(call.now()).min(MAX_WAIT_NS);
-    let is_decided = wait_until(call, wait_ns, |_| !must_wait(call, ask)).await;
-    if is_decided { Ok(()) } else { Err(Status::TIMED_OUT) }
-}
-
-/// Returns false if the time has passed first.
-async fn wait_until(call: &Call, wait_ns: u64, is_met: impl Fn(NodeView) -> bool) -> bool {
-    let began = call.now();
-    while !is_met(call.view()) {
-        if call.now().since(began) >= wait_ns {
-            return false;
-        }
-        call.sleep().await;
-    }
-    true
+    call.wait_until(patience_ns, |view| view.has_leader).await
 }
 
 /// Makes the node apply all acknowledged changes if it can. The call also works without a
@@ -111,7 +81,8 @@ pub(crate) async fn try_to_catch_up(call: &Call) {
 mod tests {
     use super::*;
     use crate::testing::FakeNode;
-    use crate::{CallId, Calls, Codec, Output};
+    use crate::{CallId, Calls, Codec, NodeView, Output};
+    use beachdb_base::Nanos;
 
     const SECOND_NS: u64 = 1_000_000_000;
 

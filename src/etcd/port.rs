@@ -1,10 +1,10 @@
 //! [`NodePort`]: what the calls of this crate need from a node.
 
 use crate::deflection::{Availability, Deflections};
-use crate::{CallObserver, Condition, EncodedEvents, LoginInputs, NodeMemory, NodeView};
-use crate::{ScratchJob, SharedValues, Version};
+use crate::{CallObserver, Condition, EncodedEvents, LoginInputs};
+use crate::{SharedValues, Version};
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
-use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_proto::Command;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -46,6 +46,75 @@ impl Api {
         Self { settings, observer: Some(observer), ..Self::default() }
     }
 }
+
+/// The state of the node that a call can read without a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct NodeView {
+    /// The uid of its cluster.
+    pub cluster_id: u64,
+    /// Its number.
+    pub member_id: u64,
+    /// Its term.
+    pub term: u64,
+    /// The last sequence number that it has applied.
+    pub last_seq: SequenceNumber,
+    /// The oldest sequence number at which it can read.
+    pub oldest_seq: SequenceNumber,
+    /// The history floor; `None`: the history has not begun.
+    pub floor: Option<SequenceNumber>,
+    /// From this revision on, every deleted key is known to have existed.
+    pub only_real_deletes_from: SequenceNumber,
+    /// Whether only changes of keys add a revision.
+    pub numbers_keys_only: bool,
+    /// Whether it has failed to read an sstable.
+    pub has_read_fault: bool,
+    /// Whether it knows a leader.
+    pub has_leader: bool,
+    /// Whether it has just started, or waits to be added to a cluster.
+    pub is_starting: bool,
+    /// How long an election may take.
+    pub election_timeout_ns: u64,
+    /// Whether clients must log in.
+    pub requires_login: bool,
+    /// The maximum length of each list of a transaction.
+    pub max_txn_ops: usize,
+    /// The maximum memory that the calls of one connection may collect for their responses.
+    pub max_held_bytes: usize,
+    /// The region of this port, unless it is region 1. The API needs one order of revisions, so
+    /// only region 1 serves it.
+    pub further_region: Option<RegionId>,
+    /// Whether the keys are split into several regions.
+    pub has_other_regions: bool,
+    /// Whether clients use TLS.
+    pub is_tls: bool,
+    /// Whether the nodes use TLS.
+    pub is_peer_tls: bool,
+}
+
+/// The memory of the node, as one connection sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeMemory {
+    /// The limit on the requests and calls of all connections.
+    pub limit: usize,
+    /// The part of it that the other connections hold.
+    pub others: usize,
+    /// The unsent replies of all connections.
+    pub unsent: usize,
+}
+
+/// A temporary file. Its methods block, and return errors as text.
+pub trait ScratchFile: Send + Sync {
+    /// Fails if the node would be short of disk space afterwards.
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), String>;
+    /// Fills `bytes`.
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> Result<(), String>;
+}
+
+/// Creates an empty file.
+pub(crate) type NewScratchFile<'a> = &'a dyn Fn() -> Result<Box<dyn ScratchFile>, String>;
+
+/// Blocking work for the server. Its result arrives as the value in a reply.
+pub type ScratchJob = Box<dyn FnOnce(NewScratchFile<'_>) -> Result<Vec<u8>, String> + Send>;
 
 /// The node and its server, as one connection sees them during its turn.
 pub trait NodePort {

@@ -9,10 +9,6 @@
 //!
 //! `?exclude=NAME` skips an alarm or a check. A path such as `/readyz/NAME` runs only one check.
 
-use crate::call::Call;
-use crate::deflection::Availability;
-use crate::{Code, Output, Status};
-
 /// The content type of `/livez` and `/readyz`.
 const TEXT: &str = "text/plain; charset=utf-8";
 
@@ -39,7 +35,7 @@ pub struct ReadFailures {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Check {
+pub(crate) enum Check {
     NoSpace,
     Corrupt,
     Leader,
@@ -137,7 +133,12 @@ impl Probe {
         if self.body == Body::Health { "application/json" } else { TEXT }
     }
 
-    const fn has(self, check: Check) -> bool {
+    /// Whether this is the page `/health`.
+    pub(crate) fn is_health(self) -> bool {
+        self.body == Body::Health
+    }
+
+    pub(crate) const fn has(self, check: Check) -> bool {
         self.checks & check.bit() != 0
     }
 
@@ -166,50 +167,6 @@ impl Probe {
         };
         (passes, body)
     }
-}
-
-/// Why a read fails. The read runs as the server itself, because a probe needs no login.
-pub(crate) async fn read_failure(call: &Call, is_serializable: bool) -> Option<String> {
-    let barrier = call.shared().barrier;
-    if let Some(state) = barrier {
-        return Some(in_state(state));
-    }
-    if !is_serializable && !call.view().has_leader {
-        return Some(Status::NO_LEADER.message.into_owned());
-    }
-    if !is_serializable && call.shared().availability != Availability::Normal {
-        return Some(in_state("unhealthy"));
-    }
-    let failed = call.as_server().last_seq(is_serializable).await.err();
-    failed.map(|status| status.message.into_owned())
-}
-
-/// The failure of a node whose state refuses clients.
-pub(crate) fn in_state(state: &str) -> String {
-    format!("the state of this member is `{state}`; run beachctl doctor")
-}
-
-/// Answers a probe on the client port, with real reads.
-pub(crate) async fn serve(call: &Call, probe: Probe) -> Result<(), Status> {
-    let view = call.view();
-    let condition = Condition { lacks_leader: !view.has_leader, ..call.shared().condition };
-    let mut reads = ReadFailures::default();
-    // `/health` reports only the first failure.
-    let needs_reads = probe.body != Body::Health || probe.answer(condition, &reads).0;
-    // A node that waits for its first leader or for an operator refuses reads, but
-    // a restart would not help.
-    let is_waiting =
-        view.is_starting && probe.body != Body::Health || call.shared().barrier.is_some();
-    if needs_reads && probe.has(Serializable) && !is_waiting {
-        reads.serializable = read_failure(call, true).await;
-    }
-    if needs_reads && probe.has(Linearizable) {
-        reads.linearizable = read_failure(call, false).await;
-    }
-    let (passes, body) = probe.answer(condition, &reads);
-    let code = if passes { Code::Ok } else { Code::Unavailable };
-    call.output(Output::Whole(code.http(), body.into()));
-    Ok(())
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ pub(crate) use selection::{Scan, Selection};
 
 use crate::call::{Call, unexpected};
 use crate::codec::{Body, Outgoing, Pages, split_list};
+use crate::count_cache::Keys;
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
-use crate::watch::FIRST_CHANGE;
 use crate::{Code, Status};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::prefix_end;
@@ -19,7 +19,6 @@ use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
 use beachdb_proto::History;
 use std::cmp::Ordering;
-use std::collections::VecDeque;
 
 /// The maximum memory of one response. A larger one is read twice.
 const MAX_RANGE_BYTES: usize = 64 << 20;
@@ -27,9 +26,8 @@ const MAX_RANGE_BYTES: usize = 64 << 20;
 const CHUNK_BYTES: u64 = 1 << 20;
 /// The memory of an entry in a response, besides its bytes in a reply.
 const ENTRY_BYTES: usize = 96;
-/// The number of paged lists whose counts are cached.
-const CACHED_COUNTS: usize = 16;
-
+/// The first revision that can have an event: a new cluster has revision 1.
+pub(crate) const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
 /// The field `kvs` of a response.
 pub(crate) const KVS: (u32, &str) = (2, "kvs");
 
@@ -41,9 +39,6 @@ const BY_VERSION: i32 = 1;
 pub(crate) const BY_CREATE: i32 = 2;
 const BY_MOD: i32 = 3;
 const BY_VALUE: i32 = 4;
-
-/// A single key, or the start and the end of a range. An empty end means that the range has no end.
-pub(crate) type Keys = (Vec<u8>, Option<Vec<u8>>);
 
 /// The keys that etcd's `key` and `range_end` name; `None` if the range is empty.
 pub(crate) fn keys(key: &[u8], range_end: &[u8]) -> Result<Option<Keys>, Status> {
@@ -259,32 +254,9 @@ pub(crate) fn response(request: &RangeRequest, found: RangePage) -> RangeRespons
     RangeResponse { header: None, kvs: selected(request, entries), more, count }
 }
 
-/// The number of remaining keys of each recent paged list. Each page reports this number, and
-/// counting again would make a list quadratic.
-#[derive(Default)]
-pub(crate) struct CountCache(VecDeque<((Keys, SequenceNumber), u64)>);
-
-impl CountCache {
-    /// The memory of its keys.
-    pub fn bytes(&self) -> usize {
-        let bytes = |(start, end): &Keys| start.len() + end.as_ref().map_or(0, Vec::len);
-        self.0.iter().map(|((keys, _), _)| bytes(keys)).sum()
-    }
-
-    fn take(&mut self, read: &Read) -> Option<u64> {
-        let at = self
-            .0
-            .iter()
-            .position(|((keys, snapshot), _)| *keys == read.keys && *snapshot == read.snapshot)?;
-        self.0.remove(at).map(|(_, count)| count)
-    }
-
-    /// Keeps the number of keys that `read` has after the key `last`.
-    fn add(&mut self, read: Read, last: &[u8], count: u64) {
-        let rest = ((successor(last), read.keys.1), read.snapshot);
-        self.0.truncate(CACHED_COUNTS - 1);
-        self.0.push_front((rest, count));
-    }
+/// Keeps the number of keys that `read` has after the key `last`.
+fn cache_count(call: &Call, read: Read, last: &[u8], count: u64) {
+    call.shared().counts.add((successor(last), read.keys.1), read.snapshot, count);
 }
 
 /// Refuses a compacted revision. The node would serve a stale read at the last compacted revision,
@@ -321,7 +293,7 @@ async fn first_page(
     // A single key needs no count, although Kubernetes sets a limit for it.
     read.count &= read.keys.1.is_some();
     // A sorted or filtered read visits all keys, and counts them itself.
-    let known = read.count.then(|| call.shared().counts.take(&read)).flatten();
+    let known = read.count.then(|| call.shared().counts.take(&read.keys, read.snapshot)).flatten();
     read.count &= known.is_none();
     let (mut found, seq) = match read.page(call, request.serializable).await {
         // A client has seen revision 1 of an older version's cluster, and then the first write has
@@ -370,7 +342,7 @@ pub(crate) async fn serve(
     };
     if let Some(last) = response.kvs.last().filter(|_| response.more && is_counted) {
         let left = response.count as u64 - response.kvs.len() as u64;
-        call.shared().counts.add(read, &last.key, left);
+        cache_count(call, read, &last.key, left);
     }
     let response = RangeResponse { header, ..response };
     Ok(match list {
@@ -419,7 +391,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
 
     let summary = selection.summary();
     if let Some((read, key)) = read.zip(last_key).filter(|_| summary.more) {
-        call.shared().counts.add(read, &key, (summary.count - request.limit) as u64);
+        cache_count(call, read, &key, (summary.count - request.limit) as u64);
     }
     send(last, RangeResponse { header: call.header(seq), ..summary });
     Ok(())

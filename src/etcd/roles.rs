@@ -44,7 +44,7 @@ async fn change(call: &Call, role: String, step: RoleStep) -> Result<HeaderRespo
     if changes_admins {
         users::change(call, change).await
     } else {
-        call.change_access(change).await
+        users::change_access(call, change).await
     }
 }
 

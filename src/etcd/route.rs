@@ -6,97 +6,10 @@
 //! in a way that no page controls.
 
 use crate::deflection::Retry;
+use crate::method::Method;
 use crate::{Code, Codec, NodePort, Probe};
 use beachdb_base::address::Address;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS};
-
-macro_rules! methods {
-    ($($name:ident $grpc:literal $($json:literal)|*;)*) => {
-        /// A call of the API.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub(crate) enum Method {
-            $($name,)*
-            /// `GET /version`.
-            Version,
-            /// `GET` of `/health`, `/livez`, or `/readyz`.
-            HttpHealth(Probe),
-            /// `GET /metrics`.
-            Metrics,
-            Unknown,
-        }
-
-        impl Method {
-            fn find(codec: Codec, path: &str) -> Self {
-                match (codec, path) {
-                    $((Codec::Grpc, $grpc) $(| (Codec::Json, $json))* => Self::$name,)*
-                    _ => Self::Unknown,
-                }
-            }
-
-            /// Its position in this table, and its path; `None` unless it is a method of gRPC.
-            pub const fn grpc(self) -> Option<(usize, &'static str)> {
-                enum Position { $($name,)* }
-                match self {
-                    $(Self::$name => Some((Position::$name as usize, $grpc)),)*
-                    _ => None,
-                }
-            }
-        }
-    };
-}
-
-methods! {
-    Range "/etcdserverpb.KV/Range" "kv/range";
-    RangeStream "/etcdserverpb.KV/RangeStream";
-    Put "/etcdserverpb.KV/Put" "kv/put";
-    DeleteRange "/etcdserverpb.KV/DeleteRange" "kv/deleterange";
-    Txn "/etcdserverpb.KV/Txn" "kv/txn";
-    Compact "/etcdserverpb.KV/Compact" "kv/compaction";
-    Watch "/etcdserverpb.Watch/Watch" "watch";
-    LeaseGrant "/etcdserverpb.Lease/LeaseGrant" "lease/grant";
-    LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" "lease/revoke" | "kv/lease/revoke";
-    LeaseKeepAlive "/etcdserverpb.Lease/LeaseKeepAlive" "lease/keepalive";
-    LeaseTimeToLive "/etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive" | "kv/lease/timetolive";
-    LeaseLeases "/etcdserverpb.Lease/LeaseLeases" "lease/leases" | "kv/lease/leases";
-    MemberList "/etcdserverpb.Cluster/MemberList" "cluster/member/list";
-    MemberAdd "/etcdserverpb.Cluster/MemberAdd" "cluster/member/add";
-    MemberRemove "/etcdserverpb.Cluster/MemberRemove" "cluster/member/remove";
-    MemberUpdate "/etcdserverpb.Cluster/MemberUpdate" "cluster/member/update";
-    MemberPromote "/etcdserverpb.Cluster/MemberPromote" "cluster/member/promote";
-    Status "/etcdserverpb.Maintenance/Status" "maintenance/status";
-    Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm";
-    Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment";
-    Hash "/etcdserverpb.Maintenance/Hash" "maintenance/hash";
-    HashKv "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv";
-    Snapshot "/etcdserverpb.Maintenance/Snapshot" "maintenance/snapshot";
-    MoveLeader "/etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership";
-    Authenticate "/etcdserverpb.Auth/Authenticate" "auth/authenticate";
-    AuthStatus "/etcdserverpb.Auth/AuthStatus" "auth/status";
-    AuthEnable "/etcdserverpb.Auth/AuthEnable" "auth/enable";
-    AuthDisable "/etcdserverpb.Auth/AuthDisable" "auth/disable";
-    UserAdd "/etcdserverpb.Auth/UserAdd" "auth/user/add";
-    UserGet "/etcdserverpb.Auth/UserGet" "auth/user/get";
-    UserList "/etcdserverpb.Auth/UserList" "auth/user/list";
-    UserDelete "/etcdserverpb.Auth/UserDelete" "auth/user/delete";
-    UserChangePassword "/etcdserverpb.Auth/UserChangePassword" "auth/user/changepw";
-    UserGrantRole "/etcdserverpb.Auth/UserGrantRole" "auth/user/grant";
-    UserRevokeRole "/etcdserverpb.Auth/UserRevokeRole" "auth/user/revoke";
-    RoleAdd "/etcdserverpb.Auth/RoleAdd" "auth/role/add";
-    RoleGet "/etcdserverpb.Auth/RoleGet" "auth/role/get";
-    RoleList "/etcdserverpb.Auth/RoleList" "auth/role/list";
-    RoleDelete "/etcdserverpb.Auth/RoleDelete" "auth/role/delete";
-    RoleGrantPermission "/etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant";
-    RoleRevokePermission "/etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke";
-    Lock "/v3lockpb.Lock/Lock" "lock/lock";
-    Unlock "/v3lockpb.Lock/Unlock" "lock/unlock";
-    Campaign "/v3electionpb.Election/Campaign" "election/campaign";
-    Proclaim "/v3electionpb.Election/Proclaim" "election/proclaim";
-    Leader "/v3electionpb.Election/Leader" "election/leader";
-    Observe "/v3electionpb.Election/Observe" "election/observe";
-    Resign "/v3electionpb.Election/Resign" "election/resign";
-    Health "/grpc.health.v1.Health/Check";
-    HealthWatch "/grpc.health.v1.Health/Watch";
-}
 
 const NO_JSON: Refusal =
     Refusal { status: (404, "Not Found"), body: "The JSON calls are turned off. Use gRPC.\n" };
@@ -105,37 +18,11 @@ const WRONG_HOST: Refusal = Refusal {
     body: "The Host header is not among the hosts that this server allows.\n",
 };
 
+/// No valid token is as long as this.
+const MAX_TOKEN_TEXT_BYTES: usize = 512;
+
 /// The prefixes of JSON paths.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
-
-impl Method {
-    pub const fn is_stream(self) -> bool {
-        matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Snapshot | Self::Observe)
-            || matches!(self, Self::RangeStream | Self::HealthWatch)
-    }
-
-    /// Whether its request may contain values.
-    pub const fn has_values(self) -> bool {
-        matches!(self, Self::Put | Self::Txn | Self::Campaign | Self::Proclaim)
-    }
-
-    /// Whether the call may wait without a time limit. RangeStream does not, because it is a Range
-    /// whose response has several messages.
-    pub const fn is_long(self) -> bool {
-        self.is_endless() || matches!(self, Self::Snapshot | Self::Defragment)
-    }
-
-    /// Whether the call may never end by itself.
-    pub const fn is_endless(self) -> bool {
-        matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Observe | Self::HealthWatch)
-            || matches!(self, Self::Lock | Self::Campaign)
-    }
-
-    /// Whether it is a stream that its client keeps open, or begins again.
-    pub const fn is_long_stream(self) -> bool {
-        self.is_stream() && self.is_long()
-    }
-}
 
 /// The head of an HTTP request.
 pub trait Head {
@@ -256,7 +143,7 @@ pub fn route(head: &impl Head, node: &dyn NodePort) -> Result<Opening, Refusal> 
         check_json(head, node)?;
     }
     let timeout_ns = head.header("grpc-timeout").and_then(parse_timeout);
-    let token = crate::token::in_head(head, codec);
+    let token = token_of(head, codec);
     let needs_leader = head.header(if is_grpc { "hasleader" } else { "grpc-metadata-hasleader" });
     Ok(Opening {
         method,
@@ -267,7 +154,7 @@ pub fn route(head: &impl Head, node: &dyn NodePort) -> Result<Opening, Refusal> 
             .min(MAX_DEADLINE_MS * 1_000_000),
         token,
         needs_leader: needs_leader == Some("true"),
-        retry: if is_grpc { Retry::of_grpc(head, method) } else { Retry::Unknown },
+        retry: if is_grpc { retry_of(head, method) } else { Retry::Unknown },
     })
 }
 
@@ -308,4 +195,37 @@ fn parse_timeout(text: &str) -> Option<u64> {
         _ => return None,
     };
     Some(number.parse::<u64>().ok()?.saturating_mul(unit_ns))
+}
+
+/// What the client of this gRPC call does after `REFUSED_STREAM`.
+fn retry_of(head: &impl Head, method: Method) -> Retry {
+    // The library appends its name to that of the application.
+    let library = head.header("user-agent").and_then(|names| names.rsplit(' ').next());
+    if !library.is_some_and(|name| name.starts_with("grpc-go/")) {
+        return Retry::Unknown;
+    }
+
+    let is_etcd_client = head.header("client-api-version").is_some();
+    match method {
+        Method::Range | Method::Watch | Method::LeaseKeepAlive if is_etcd_client => Retry::Often,
+        Method::Range | Method::RangeStream => Retry::Once,
+        Method::Put | Method::DeleteRange | Method::Txn => Retry::Once,
+        Method::LeaseGrant | Method::LeaseRevoke => Retry::Once,
+        // Another call may change something before its first request that needs a leader.
+        _ => Retry::Unknown,
+    }
+}
+
+/// The token of a request. In JSON, the prefix `Grpc-Metadata-` marks the metadata of the call.
+fn token_of(head: &impl Head, codec: Codec) -> Option<String> {
+    let names: &[&str] = match codec {
+        Codec::Grpc => &["token", "authorization"],
+        Codec::Json => {
+            &["grpc-metadata-token", "token", "authorization", "grpc-metadata-authorization"]
+        }
+    };
+    let text = names.iter().find_map(|name| head.header(name).filter(|text| !text.is_empty()))?;
+    let bearer = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let token = bearer.map_or(text, |(_, token)| token);
+    Some(token.get(..MAX_TOKEN_TEXT_BYTES).unwrap_or(token).to_owned())
 }

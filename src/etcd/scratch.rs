@@ -6,6 +6,7 @@
 use crate::Status;
 use crate::ask::Ask;
 use crate::call::{Call, unexpected};
+use crate::port::{ScratchFile, ScratchJob};
 use beachdb_base::access::SERVER_USER;
 use beachdb_base::checksum;
 use beachdb_proto::Response;
@@ -18,20 +19,6 @@ const HEAD_BYTES: usize = 8;
 pub(crate) const CONTENT_BYTES: usize = BLOCK_BYTES - HEAD_BYTES;
 /// Blocks are collected until they have this size.
 const WRITE_BYTES: usize = 256 << 10;
-
-/// A temporary file. Its methods block, and return errors as text.
-pub trait ScratchFile: Send + Sync {
-    /// Fails if the node would be short of disk space afterwards.
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), String>;
-    /// Fills `bytes`.
-    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> Result<(), String>;
-}
-
-/// Creates an empty file.
-pub(crate) type NewScratchFile<'a> = &'a dyn Fn() -> Result<Box<dyn ScratchFile>, String>;
-
-/// Blocking work for the server. Its result arrives as the value in a reply.
-pub type ScratchJob = Box<dyn FnOnce(NewScratchFile<'_>) -> Result<Vec<u8>, String> + Send>;
 
 pub(crate) struct Scratch<'a> {
     call: &'a Call,

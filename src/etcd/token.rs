@@ -2,14 +2,10 @@
 //!
 //! A token is 256 random bits, and the cluster stores its hash.
 
-use crate::{Codec, Head};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use beachdb_base::access::SlowSalt;
 use beachdb_base::limits::{MAX_TOKEN_BYTES, MAX_USER_NAME_BYTES};
-
-/// No valid token is as long as this.
-const MAX_TEXT_BYTES: usize = 512;
 
 /// The server's inputs for a new token or a new password.
 #[derive(Clone, Copy, Default)]
@@ -37,20 +33,6 @@ impl LoginInputs {
         let fits = password.len() <= SlowSalt::BCRYPT_PASSWORD_BYTES && !password.contains(&0);
         if fits { SlowSalt::for_bcrypt(random) } else { SlowSalt::new(random) }
     }
-}
-
-/// The token of a request. In JSON, the prefix `Grpc-Metadata-` marks the metadata of the call.
-pub(crate) fn in_head(head: &impl Head, codec: Codec) -> Option<String> {
-    let names: &[&str] = match codec {
-        Codec::Grpc => &["token", "authorization"],
-        Codec::Json => {
-            &["grpc-metadata-token", "token", "authorization", "grpc-metadata-authorization"]
-        }
-    };
-    let text = names.iter().find_map(|name| head.header(name).filter(|text| !text.is_empty()))?;
-    let bearer = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    let token = bearer.map_or(text, |(_, token)| token);
-    Some(token.get(..MAX_TEXT_BYTES).unwrap_or(token).to_owned())
 }
 
 /// A user's name and password. Neither has been checked by the node.

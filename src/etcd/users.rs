@@ -1,17 +1,19 @@
 //! The calls of the service Auth that manage users. They are the users of `beachctl user`, and a
 //! password is a token that a person chose.
 
+use crate::ask::Ask;
 use crate::call::{Call, unexpected};
 use crate::messages::{
     AuthenticateRequest, Empty, HeaderResponse, NameRequest, RolesResponse, UserAddRequest,
     UsersResponse,
 };
-use crate::{Code, Status, login};
+use crate::{Code, Status, login, watch};
 use beachdb_base::access::{
-    ADMIN_ROLE, AccessChange, AccessRefusal, User, Verifier, common_name_mark,
+    ADMIN_ROLE, AccessChange, AccessEntry, AccessRefusal, User, Verifier, common_name_mark,
 };
 use beachdb_base::limits::MAX_TOKEN_BYTES;
 use beachdb_proto::{Description, ListedUser, Subject, UserList};
+use std::rc::Rc;
 
 /// etcd enables authentication only if this user is an admin.
 pub(crate) const ROOT_USER: &str = "root";
@@ -21,6 +23,27 @@ const REGAIN_ACCESS: &str = "log in with a client certificate whose common name 
     have none, restart the nodes with BEACHD_AUTH=off and client addresses on loopback, run \
     beachctl user token root at the leader, and restart them with their usual settings";
 
+/// Changes users, roles, or alarms.
+pub(crate) async fn change_access(
+    call: &Call,
+    change: AccessChange,
+) -> Result<HeaderResponse, Status> {
+    // The encoder does not check the limits.
+    let encoded = change.encode();
+    match AccessChange::decode(&encoded) {
+        Ok(decoded) if decoded == change => {}
+        Ok(_) => return Err(Status::TOO_LARGE),
+        Err(error) => return Err(Status::own(Code::InvalidArgument, error)),
+    }
+    if call.view().floor.is_none() {
+        // The change uses revisions. If the history began after them, a watch from revision 1
+        // would fail.
+        watch::history_floor(call, Rc::new((Vec::new(), vec![0]))).await?;
+    }
+    call.ask(Ask::Change(AccessEntry::Change(change).into(), encoded.len())).await?;
+    Ok(HeaderResponse { header: call.last_header() })
+}
+
 /// Makes a change that must be the same in all regions.
 pub(crate) async fn change(call: &Call, change: AccessChange) -> Result<HeaderResponse, Status> {
     if call.view().has_other_regions {
@@ -29,7 +52,7 @@ pub(crate) async fn change(call: &Call, change: AccessChange) -> Result<HeaderRe
             "this change would reach only region 1; use beachctl user or beachctl auth, which change all regions",
         ));
     }
-    let response = call.change_access(change).await?;
+    let response = change_access(call, change).await?;
     if call.view().has_other_regions {
         return Err(Status::own(
             Code::Internal,
@@ -109,7 +132,7 @@ pub(crate) fn require_admin_or(
     users: &[ListedUser],
     test: impl Fn(&ListedUser) -> bool,
 ) -> Result<(), Status> {
-    let is_allowed = login::user_passes(call, |own| {
+    let is_allowed = call.user_passes(|own| {
         users.iter().any(|user| user.name == own.name && (user.admin || test(user)))
     });
     if is_allowed { Ok(()) } else { Err(Status::PERMISSION_DENIED) }

@@ -22,7 +22,7 @@ use crate::call::{Call, MemoryReservation, TaskId, unexpected};
 use crate::events::{EventFilter, events};
 use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::observer::{Counted, WatchFigure};
-use crate::range::keys;
+use crate::range::{FIRST_CHANGE, keys};
 use crate::{Code, NodeView, Status};
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
 use beachdb_base::change::{Change, Changes};
@@ -46,9 +46,6 @@ const NO_WATCH: i64 = -1;
 const ID_BYTES: usize = 64;
 /// etcd's compact revision before the first compaction.
 const NOT_COMPACTED: i64 = -1;
-/// The first revision that can have an event: a new cluster has revision 1.
-pub(crate) const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
-
 const EMPTY_RANGE: Status = store_error("mvcc: watcher range is empty");
 const DUPLICATE_ID: Status = store_error("mvcc: duplicate watch ID provided on the WatchStream");
 const NEGATIVE_START: Status =
@@ -94,7 +91,7 @@ struct Watch {
 }
 
 pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
-    let _counted = Counted::new(call, WatchFigure::Streams, 1);
+    let _counted = call.count(WatchFigure::Streams, 1);
     let stream = Rc::new(RefCell::new(Stream::default()));
     while let Some(request) = call.message::<WatchRequest>().await? {
         if let Some(create) = request.create_request {
@@ -265,7 +262,7 @@ async fn create_watch(
         has_begun,
         filter,
         sent_at,
-        pending: Counted::new(call, WatchFigure::PendingEvents, 0),
+        pending: call.count(WatchFigure::PendingEvents, 0),
     };
     let task = call.spawn(watch.run());
     stream.borrow_mut().add(call, id, task, next);
@@ -361,7 +358,7 @@ impl Stream {
 impl Watch {
     async fn run(mut self) -> Result<(), Status> {
         let _held = self.call.hold(self.range.0.len() + self.range.1.len());
-        let _counted = Counted::new(&self.call, WatchFigure::Watchers, 1);
+        let _counted = self.call.count(WatchFigure::Watchers, 1);
         let mut was_refused = false;
         loop {
             let had_waited = !was_refused;
@@ -494,7 +491,7 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::Method;
+    use crate::method::Method;
     use crate::testing::FakeNode;
     use crate::{Calls, Codec, Opening};
     use beachdb_proto::{Effect, ErrorReply};

@@ -1,8 +1,9 @@
 //! A download whose client stops reading, with a node whose clock and memory the test sets.
 
+use crate::NodeMemory;
 use crate::deflection::Retry;
-use crate::memory::NodeMemory;
-use crate::route::{Method, Opening};
+use crate::method::Method;
+use crate::route::Opening;
 use crate::testing::FakeNode;
 use crate::{CallId, Calls, Code, Codec, NodeView, Output, Status};
 use beachdb_base::change::Changes;
