@@ -48,7 +48,7 @@ pub use {
     config::process::{end_by_signals, fit_allocator, keep_files_from_others, keep_modes_of},
     config::reload::Reloader,
     config::{Cli, Config, ConfigError},
-    daemon::further_region::FurtherRegion,
+    daemon::regions::FurtherRegion,
     daemon::run,
     daemon::system::{SIGNAL_TOKEN, System},
     event_loop::{End, Service},

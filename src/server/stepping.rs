@@ -4,7 +4,8 @@ use crate::commands::etcd_dir;
 use crate::config::etcd_flags::{self, Invocation};
 use crate::config::{Cli, Command, Config, Given};
 use crate::daemon::further_region::Attempt;
-use crate::daemon::region_loop::{Process, RegionLoop};
+use crate::daemon::region_loop::RegionLoop;
+use crate::daemon::regions::Process;
 use crate::{End, FurtherRegion, ServerError, System};
 use crate::{Logging, Reloader};
 use beachdb_base::Nanos;
@@ -43,7 +44,7 @@ impl Daemon {
         };
 
         let reloader = Reloader::new(given, config, Logging::unused(env.clock), env.disk);
-        let process = Process::new(&*system, &reloader);
+        let process = Process::new(system.descriptor_limit(), &reloader);
         let (_, first) = crate::daemon::start(system, process, reloader, restore)?;
         Ok(first.map(|first| Self(first, None)))
     }

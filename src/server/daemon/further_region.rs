@@ -1,12 +1,11 @@
-//! [`FurtherRegion`]: starts the replica in `DATA/regions/n`, whose ports follow from those of the
+//! A [`FurtherRegion`] starts the replica in `DATA/regions/n`, whose ports follow from those of the
 //! first region.
 
 use crate::ServerError;
-use crate::config::reload::Reloader;
 use crate::config::start_plan::Opening;
 use crate::config::{Addresses, Advertised, settings};
 use crate::daemon::region_loop::{Place, RegionLoop, Unopened};
-use crate::daemon::regions::Regions;
+use crate::daemon::regions::{FurtherRegion, Regions};
 use crate::daemon::system::System;
 use crate::net::listeners::Endpoint;
 use beachdb_base::{NodeId, RegionId};
@@ -15,7 +14,6 @@ use beachdb_node::{Home, OpenError};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a further region waits before it retries a busy port.
@@ -24,15 +22,6 @@ const BIND_PAUSE: Duration = Duration::from_millis(200);
 const BIND_ATTEMPTS_PER_LINE: u64 = 50;
 /// The number of retries for a locked directory, each after [`BIND_PAUSE`].
 const LOCK_RETRIES: u32 = 25;
-
-/// A region that a [`System`] shall run beside the other loops of its process.
-pub struct FurtherRegion {
-    regions: Arc<Regions>,
-    id: RegionId,
-    reloader: Reloader,
-    busy_ports: u64,
-    busy_locks: u32,
-}
 
 /// The outcome of one attempt to open a further region.
 pub(crate) enum Attempt {
@@ -44,16 +33,6 @@ pub(crate) enum Attempt {
 }
 
 impl FurtherRegion {
-    pub(crate) const fn new(regions: Arc<Regions>, id: RegionId, reloader: Reloader) -> Self {
-        Self { regions, id, reloader, busy_ports: 0, busy_locks: 0 }
-    }
-
-    /// The number of the region.
-    #[must_use]
-    pub const fn id(&self) -> RegionId {
-        self.id
-    }
-
     /// Runs the region in this thread. The argument of `new_system` is whether to try io_uring.
     pub(crate) fn run<S: System + 'static>(self, new_system: impl Fn(bool) -> io::Result<Rc<S>>) {
         crate::observation::logging::tag_thread(self.id);
@@ -65,11 +44,6 @@ impl FurtherRegion {
         }
     }
 
-    /// The state that it shares with the other regions.
-    pub(crate) fn regions(&self) -> Arc<Regions> {
-        Arc::clone(&self.regions)
-    }
-
     fn run_once(&mut self, system: Rc<dyn System>) -> Result<(), ServerError> {
         loop {
             match self.attempt(system.clone())? {
@@ -78,12 +52,6 @@ impl FurtherRegion {
                 Attempt::Needless => return Ok(()),
             }
         }
-    }
-
-    /// The replica has ended. Returns the region if its start was requested again meanwhile.
-    pub(crate) fn end(self, result: Result<(), ServerError>) -> Option<Self> {
-        let is_over = self.regions.further_has_ended(self.id, result);
-        (!is_over).then(|| Self::new(self.regions, self.id, self.reloader))
     }
 
     pub(crate) fn attempt(&mut self, system: Rc<dyn System>) -> Result<Attempt, ServerError> {

@@ -1,7 +1,8 @@
 //! The process: it starts one event loop for each region, and waits until all have ended.
 
+mod exit_check;
 pub mod further_region;
-mod last_look;
+pub mod os_system;
 mod preparation;
 pub mod region_loop;
 pub mod regions;
@@ -13,16 +14,18 @@ use crate::commands::restore::RestoreArgs;
 use crate::config::cautions;
 use crate::config::reload::Reloader;
 use crate::config::{exposure, settings};
-use beachdb_env::Env;
-use region_loop::{Place, Process, RegionLoop, Unopened};
-use regions::Regions;
+use beachdb_env::os::OsClock;
+use beachdb_env::{Clock, Env};
+use os_system::OsSystem;
+use region_loop::{Place, RegionLoop, Unopened};
+use regions::{Process, Regions};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use system::{OsSystem, System};
+use system::System;
 
 /// Runs the daemon until it is stopped. `Ok` after a clean drain.
 ///
@@ -50,7 +53,7 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     }
     let drain_timeout = reloader.config().get(&settings::DRAIN_TIMEOUT);
     let system = OsSystem::new(reloader.config().get(&settings::IO_URING))?;
-    let process = Process::new(&*system, &reloader);
+    let process = Process::new(system.descriptor_limit(), &reloader);
     for signal in [SIGTERM, SIGINT] {
         flag::register(signal, Arc::clone(&process.is_stopping))?;
     }
@@ -64,7 +67,44 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     }
 
     // 3. Wait until the other regions have drained too.
-    regions.wait(drain_timeout)
+    wait_for_regions(&regions, drain_timeout)
+}
+
+/// Waits until the process is asked to stop and all other loops have ended. The main thread calls
+/// this when it runs no region. The loops have `drain_timeout` to end, even if they are still
+/// opening their directories.
+fn wait_for_regions(regions: &Regions, drain_timeout: Duration) -> Result<(), ServerError> {
+    if regions.has_stopped() {
+        return regions.take_failure().map_or(Ok(()), Err);
+    }
+
+    let system = OsSystem::new(false)?;
+    system.catch_stop_signals()?;
+    let network = system.network();
+    regions.subscribe(&network.waker());
+    regions.first_has_ended();
+
+    let clock = OsClock::new();
+    let mut stopping_since = None;
+    loop {
+        // A loop leaves its failure as it ends, so the failure is taken after this check.
+        let has_stopped = regions.has_stopped();
+        if let Some(failure) = regions.take_failure() {
+            return Err(failure);
+        }
+        if has_stopped {
+            return Ok(());
+        }
+
+        let now = clock.now();
+        let waited = regions.is_stopping().then(|| now.since(*stopping_since.get_or_insert(now)));
+        let left = waited.map(|ns| drain_timeout.saturating_sub(Duration::from_nanos(ns)));
+        if left.is_some_and(|left| left.is_zero()) {
+            return Err(ServerError::DrainTimeout(drain_timeout));
+        }
+        network.wait(&mut Vec::new(), left)?;
+        system.take_signals();
+    }
 }
 
 /// Prepares the data directory, and starts a thread for each further region. Returns the loop of
@@ -114,7 +154,9 @@ pub(crate) fn start(
     process.lacks_ready_line.store(!has_first, Ordering::SeqCst);
     let regions = Regions::new(process, bound, advertised.clone(), has_first);
     let first = opening.map(|opening| (first, opening));
-    regions.start(&*system, &beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
+    for region in regions.add(&beachdb_node::hosted(&*disk, &dir)?, &reloader) {
+        system.start_region(region)?;
+    }
     let Some((first, opening)) = first else {
         log::info!("regions: the first region of this node was moved away, its ports stay closed");
         beachdb_node::clear_removed(&*disk, &dir)?;

@@ -5,7 +5,7 @@ use crate::config::budget::Budget;
 use crate::config::reload::Reloader;
 use crate::config::start_plan::Opening;
 use crate::config::{Addresses, Advertised, Config, Origin, settings};
-use crate::daemon::last_look::LastLook;
+use crate::daemon::exit_check::ExitCheck;
 use crate::daemon::preparation::{self, refusal};
 use crate::daemon::regions::Regions;
 use crate::daemon::system::System;
@@ -18,47 +18,15 @@ use crate::peers::{Me, Peers};
 use crate::{ServerError, nanos};
 use beachdb_base::limits::{LEASE_DRIFT_PPM, MAX_BATCH_OPS};
 use beachdb_base::{ClusterUid, NodeId, RegionId};
-use beachdb_env::os::{self, LaneLimit};
-use beachdb_env::{Disk, Env, Jobs, Lane, ReservingDisk};
+use beachdb_env::os;
+use beachdb_env::{Env, Jobs, Lane};
 use beachdb_node::{FatalError, NodeConfig, OpenError};
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// The state of the process that all loops use.
-pub(crate) struct Process {
-    /// The open-file limit.
-    pub descriptors: u64,
-    /// Stdin was a terminal at the start.
-    pub on_terminal: bool,
-    /// The disk with the reserve file, which all regions share.
-    pub disk: Arc<dyn Disk>,
-    pub compactions: Arc<LaneLimit>,
-    /// Whether the `ready` line is still to be printed by a further region, because the process has
-    /// no first one.
-    pub lacks_ready_line: AtomicBool,
-    /// SIGTERM or SIGINT has arrived, or the loop of a region that was not removed has ended.
-    pub is_stopping: Arc<AtomicBool>,
-}
-
-impl Process {
-    pub fn new(system: &dyn System, reloader: &Reloader) -> Self {
-        let config = reloader.config();
-        let disk = ReservingDisk::within(reloader.disk(), config.data_dir(), config.sizes.capacity);
-        Self {
-            descriptors: system.descriptor_limit(),
-            on_terminal: io::stdin().is_terminal(),
-            disk: Arc::new(disk),
-            compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
-            lacks_ready_line: AtomicBool::new(false),
-            is_stopping: Arc::default(),
-        }
-    }
-}
 
 /// The directory, the cluster, and the addresses of a region.
 pub(crate) struct Place {
@@ -136,7 +104,7 @@ pub(crate) struct RegionLoop {
     system: Rc<dyn System>,
     regions: Arc<Regions>,
     place: Place,
-    last_look: LastLook,
+    exit_check: ExitCheck,
 }
 
 impl RegionLoop {
@@ -164,7 +132,7 @@ impl RegionLoop {
         if place.further.is_none() {
             preparation::finish(&*env.disk, config, node)?;
         }
-        let last_look = LastLook::prepare(&*env.disk, &place.dir);
+        let exit_check = ExitCheck::prepare(&*env.disk, &place.dir);
         node.set_settings(reloader.shown());
         node.set_certificates(certificates.expiry());
 
@@ -219,7 +187,7 @@ impl RegionLoop {
         let region = Some(RegionHandle::new(Arc::clone(regions), place.further));
         let cx = Context::new(Rc::clone(&system), env, service, peers, settings, limits);
         let event_loop = EventLoop::new(cx, ports.listener, ports.http, dumper, region);
-        Ok(Self { event_loop, system, regions: Arc::clone(regions), place, last_look })
+        Ok(Self { event_loop, system, regions: Arc::clone(regions), place, exit_check })
     }
 
     /// Closes the node after [`End::Reopen`], and opens its directory again. New connections wait
@@ -283,7 +251,7 @@ impl RegionLoop {
         if self.ends_alone() {
             return self.delete();
         }
-        let Self { event_loop, system, regions, last_look, .. } = self;
+        let Self { event_loop, system, regions, exit_check, .. } = self;
         regions.stop();
         // A drop waits for the helper threads, and one may be stuck in the kernel or a resolver.
         // The end of the process stops them, which harms the data no more than a kill does.
@@ -297,9 +265,10 @@ impl RegionLoop {
         }
         result.map_err(|error| match error {
             ServerError::Region { .. } => error,
-            _ => {
-                ServerError::Ended { advice: what_to_do(&error, last_look), error: Box::new(error) }
-            }
+            _ => ServerError::Ended {
+                advice: what_to_do(&error, exit_check),
+                error: Box::new(error),
+            },
         })
     }
 }
@@ -320,7 +289,7 @@ fn finish_jobs(jobs: &dyn Jobs, lanes: impl IntoIterator<Item = Lane>) {
 }
 
 /// The advice that follows the error of a running node.
-fn what_to_do(error: &ServerError, look: LastLook) -> String {
+fn what_to_do(error: &ServerError, check: ExitCheck) -> String {
     let fatal = if let ServerError::Fatal(fatal) = error { Some(fatal) } else { None };
     if fatal.is_some_and(FatalError::is_lost_data_dir) {
         return "a node that starts on an empty directory has no data: put the original directory back first, or restore a checkpoint. A \
@@ -334,7 +303,7 @@ fn what_to_do(error: &ServerError, look: LastLook) -> String {
             --force-new-cluster </dev/null shows what each node has, and changes nothing"
             .to_owned();
     }
-    look.words()
+    check.verdict()
 }
 
 /// Opens the data directory, or makes a new one.

@@ -16,20 +16,74 @@
 use crate::ServerError;
 use crate::config::reload::Reloader;
 use crate::config::{Addresses, Advertised};
-use crate::daemon::further_region::FurtherRegion;
-use crate::daemon::region_loop::Process;
-use crate::daemon::system::{OsSystem, System};
 use beachdb_base::RegionId;
 use beachdb_base::region::Region;
-use beachdb_env::Clock;
 use beachdb_env::net::Waker;
-use beachdb_env::os::OsClock;
+use beachdb_env::os::{self, LaneLimit};
+use beachdb_env::{Disk, Lane, ReservingDisk};
 use beachdb_node::Neighbors;
 use std::collections::BTreeMap;
-use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::io::{self, IsTerminal};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+
+/// The state of the process that all loops use.
+pub(crate) struct Process {
+    /// The open-file limit.
+    pub descriptors: u64,
+    /// Stdin was a terminal at the start.
+    pub on_terminal: bool,
+    /// The disk with the reserve file, which all regions share.
+    pub disk: Arc<dyn Disk>,
+    pub compactions: Arc<LaneLimit>,
+    /// Whether the `ready` line is still to be printed by a further region, because the process has
+    /// no first one.
+    pub lacks_ready_line: AtomicBool,
+    /// SIGTERM or SIGINT has arrived, or the loop of a region that was not removed has ended.
+    pub is_stopping: Arc<AtomicBool>,
+}
+
+impl Process {
+    pub fn new(descriptors: u64, reloader: &Reloader) -> Self {
+        let config = reloader.config();
+        let disk = ReservingDisk::within(reloader.disk(), config.data_dir(), config.sizes.capacity);
+        Self {
+            descriptors,
+            on_terminal: io::stdin().is_terminal(),
+            disk: Arc::new(disk),
+            compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
+            lacks_ready_line: AtomicBool::new(false),
+            is_stopping: Arc::default(),
+        }
+    }
+}
+
+/// A region that is to run beside the other loops of its process.
+pub struct FurtherRegion {
+    pub(crate) regions: Arc<Regions>,
+    pub(crate) id: RegionId,
+    pub(crate) reloader: Reloader,
+    pub(crate) busy_ports: u64,
+    pub(crate) busy_locks: u32,
+}
+
+impl FurtherRegion {
+    const fn new(regions: Arc<Regions>, id: RegionId, reloader: Reloader) -> Self {
+        Self { regions, id, reloader, busy_ports: 0, busy_locks: 0 }
+    }
+
+    /// The number of the region.
+    #[must_use]
+    pub const fn id(&self) -> RegionId {
+        self.id
+    }
+
+    /// The replica has ended. Returns the region if its start was requested again meanwhile.
+    pub(crate) fn end(self, result: Result<(), ServerError>) -> Option<Self> {
+        let is_over = self.regions.further_has_ended(self.id, result);
+        (!is_over).then(|| Self::new(self.regions, self.id, self.reloader))
+    }
+}
 
 /// The threads of the further regions, and the records that all loops publish.
 pub(crate) struct Regions {
@@ -96,6 +150,11 @@ impl Regions {
         self.change(|_| self.process.is_stopping.store(true, Ordering::SeqCst));
     }
 
+    /// Whether the process is stopping, and the loops of all further regions have ended.
+    pub fn has_stopped(&self) -> bool {
+        self.table().threads.is_empty() && self.is_stopping()
+    }
+
     /// The number of regions in the process.
     pub fn count(&self) -> usize {
         let table = self.table();
@@ -124,14 +183,9 @@ impl Regions {
         self.table().failure.take()
     }
 
-    /// Runs the replicas of these regions, unless they run already. All are counted before the
-    /// first one takes its share.
-    pub fn start(
-        self: &Arc<Self>,
-        system: &dyn System,
-        regions: &[RegionId],
-        reloader: &Reloader,
-    ) -> io::Result<()> {
+    /// Returns those of these regions that do not run yet. The caller must start them. All are
+    /// counted before the first one takes its share.
+    pub fn add(self: &Arc<Self>, regions: &[RegionId], reloader: &Reloader) -> Vec<FurtherRegion> {
         let new: Vec<RegionId> = self.change(|table| {
             let is_new = |region: &RegionId| {
                 let is_new = !table.threads.contains_key(region);
@@ -140,13 +194,8 @@ impl Regions {
             };
             regions.iter().copied().filter(is_new).collect()
         });
-        new.into_iter().try_for_each(|id| {
-            system.start_region(FurtherRegion::new(
-                Arc::clone(self),
-                id,
-                reloader.for_another_loop(),
-            ))
-        })
+        let region = |id| FurtherRegion::new(Arc::clone(self), id, reloader.for_another_loop());
+        new.into_iter().map(region).collect()
     }
 
     /// Returns false if the region must look at its directory once more.
@@ -170,39 +219,5 @@ impl Regions {
             table.has_first = false;
             table.records.remove(&None);
         });
-    }
-
-    /// Waits until the process is asked to stop and all other loops have ended. The main thread
-    /// calls this when it runs no region. The loops have `drain_timeout` to end, even if they are
-    /// still opening their directories.
-    pub fn wait(&self, drain_timeout: Duration) -> Result<(), ServerError> {
-        if self.table().threads.is_empty() && self.is_stopping() {
-            return self.take_failure().map_or(Ok(()), Err);
-        }
-        let system = OsSystem::new(false)?;
-        system.catch_stop_signals()?;
-        let network = system.network();
-        self.subscribe(&network.waker());
-        self.first_has_ended();
-        let clock = OsClock::new();
-        let mut stopping_since = None;
-        loop {
-            let mut table = self.table();
-            if let Some(failure) = table.failure.take() {
-                return Err(failure);
-            }
-            if table.threads.is_empty() && self.is_stopping() {
-                return Ok(());
-            }
-            drop(table);
-            let now = clock.now();
-            let waited = self.is_stopping().then(|| now.since(*stopping_since.get_or_insert(now)));
-            let left = waited.map(|ns| drain_timeout.saturating_sub(Duration::from_nanos(ns)));
-            if left.is_some_and(|left| left.is_zero()) {
-                return Err(ServerError::DrainTimeout(drain_timeout));
-            }
-            network.wait(&mut Vec::new(), left)?;
-            system.take_signals();
-        }
     }
 }

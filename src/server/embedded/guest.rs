@@ -17,7 +17,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub(super) struct Guest {
     pub disk: Arc<GuestDisk>,
-    /// The flag of [`Process`](crate::daemon::region_loop::Process).
+    /// The flag of [`Process`](crate::daemon::regions::Process).
     pub is_stopping: Arc<AtomicBool>,
     state: Mutex<State>,
     changed: Condvar,

@@ -12,7 +12,8 @@ pub use config::ServerConfig;
 use crate::commands::etcd_dir;
 use crate::config::process;
 use crate::config::settings;
-use crate::daemon::region_loop::Process;
+use crate::daemon::regions::Process;
+use crate::daemon::system::System;
 use crate::{Logging, Reloader, ServerError, daemon};
 use beachdb_env::os::{OsClock, Thread};
 use guest::{Guest, Progress};
@@ -200,7 +201,7 @@ fn serve(guest: &Arc<Guest>, reloader: Reloader) {
     guest.run(|| {
         let system = GuestSystem::new(guest, reloader.config().get(&settings::IO_URING))?;
         let is_stopping = Arc::clone(&guest.is_stopping);
-        let process = Process { is_stopping, ..Process::new(&*system, &reloader) };
+        let process = Process { is_stopping, ..Process::new(system.descriptor_limit(), &reloader) };
         let (regions, first) = daemon::start(system, process, reloader, None)?;
         let regions = started.insert(regions);
 

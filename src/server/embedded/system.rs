@@ -3,14 +3,12 @@
 
 use super::guest::Guest;
 use crate::config::process;
-use crate::daemon::further_region::FurtherRegion;
+use crate::daemon::regions::FurtherRegion;
 use crate::daemon::system::{SIGNAL_TOKEN, System};
-use crate::event_loop::{Node, Service};
 use crate::net::os_network::OsNetwork;
 use beachdb_env::net::Network;
 use beachdb_env::os::{self, OsRandom, Usage};
 use beachdb_env::{Env, Random};
-use beachdb_node::{NodeConfig, OpenError};
 use signal_hook::consts::SIGTERM;
 use std::cell::RefCell;
 use std::io::{self, PipeReader};
@@ -51,11 +49,6 @@ impl System for GuestSystem {
         Box::new(OsRandom::new())
     }
 
-    fn open_node(&self, mut config: NodeConfig, env: Env) -> Result<Box<dyn Service>, OpenError> {
-        config.boot_id = os::boot_id();
-        Ok(Box::new(Node::open(config, env)?))
-    }
-
     fn catch_stop_signals(&self) -> io::Result<()> {
         let (reader, writer) = self.network.pipe(SIGNAL_TOKEN)?;
         self.guest.add_stop_pipe(self.stop_pipe.borrow_mut().insert(reader.into()), writer);
@@ -88,7 +81,7 @@ impl System for GuestSystem {
     }
 
     fn start_region(&self, region: FurtherRegion) -> io::Result<()> {
-        let (guest, regions) = (Arc::clone(&self.guest), region.regions());
+        let (guest, regions) = (Arc::clone(&self.guest), Arc::clone(&region.regions));
         self.guest.spawn(format!("region-{}", region.id()), move || {
             region.run(|tries_io_uring| Self::new(&guest, tries_io_uring));
             if regions.is_stopping() || regions.has_failure() || regions.count() == 0 {

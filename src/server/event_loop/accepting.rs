@@ -18,7 +18,6 @@ use super::connection_limits::lacks_memory;
 use super::context::Context;
 use super::handshakes::Handshakes;
 use super::queue_limits;
-use super::service::Node;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
 use crate::net::listeners::{Accepted, Listeners, Security};
@@ -27,7 +26,7 @@ use crate::observation::counters::CloseReason;
 use crate::observation::limit_hits::Limit;
 use crate::observation::logging::field_value;
 use beachdb_base::Nanos;
-use beachdb_node::{Event, NodeState};
+use beachdb_node::{Event, Node, NodeState};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use std::cmp::Reverse;
 

@@ -1,9 +1,8 @@
 //! [`Clients`]: the client connections of a loop, their queues, and the memory that they hold.
 
 use super::context::Context;
-use super::queue_limits;
 use crate::clients::caller::UserName;
-use crate::clients::client::{Client, ClientKey};
+use crate::clients::client::{Client, ClientKey, LEAST_QUEUE_BYTES};
 use crate::clients::connection::Connection;
 use crate::observation::counters::{CloseReason, Gauges};
 use crate::observation::limit_hits::Limit;
@@ -267,7 +266,7 @@ impl Clients {
             // The next writable edge calls this again.
             Ok(false) => return,
             Ok(true) if !self[key].connection.input_ended() => {}
-            Ok(true) if queue_limits::is_burden(cx, self, key) => {}
+            Ok(true) if needs_reset(cx, &self[key]) => {}
             Ok(true) => return self.close(cx, key, CloseReason::Finished),
             Err(e) => {
                 log_failed("closing", key, &e);
@@ -284,10 +283,10 @@ impl Clients {
 
     /// Closes a connection at once, and reports that to the node.
     pub fn close(&mut self, cx: &mut Context, key: ClientKey, reason: CloseReason) {
-        if self.slots.contains_key(key) {
-            queue_limits::discard_burden(cx, self, key);
-        }
         let Some(client) = self.remove(key) else { return };
+        if needs_reset(cx, &client) {
+            log_failed_option(client.socket.socket().reset_on_drop());
+        }
         cx.counters.closed[reason as usize] += 1;
         cx.records.closed(key.number());
         if !client.refused {
@@ -390,4 +389,21 @@ pub(super) fn log_failed(doing: &str, key: ClientKey, error: &io::Error) {
     log::debug!(
         "clients: a connection failed connection={connection} doing={doing} error={error:?}"
     );
+}
+
+/// Whether closing must reset this connection, because socket queues leave the process short of
+/// memory. After a normal close, the process could not free the unsent bytes.
+pub(super) fn needs_reset(cx: &mut Context, client: &Client) -> bool {
+    let eighth = cx.limits.process_bytes / 8;
+    cx.memory_gauge.counts_sockets()
+        && client.queued_bytes() > LEAST_QUEUE_BYTES
+        && cx.memory_gauge.exceeds(cx.now, 6 * eighth)
+        && cx.memory_gauge.socket_bytes() as u64 >= eighth
+}
+
+/// A Unix socket lacks some of these options.
+pub(super) fn log_failed_option(result: io::Result<()>) {
+    if let Err(e) = result {
+        log::debug!("clients: cannot limit the queues of a socket error={:?}", e.to_string());
+    }
 }

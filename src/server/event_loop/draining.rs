@@ -24,7 +24,7 @@
 //!
 //! The node decides what each request is answered during the drain.
 
-use super::client_table::{Clients, LINGER};
+use super::client_table::{Clients, LINGER, needs_reset};
 use super::context::Context;
 use super::queue_limits;
 use crate::ServerError;
@@ -175,7 +175,7 @@ impl Stopping {
     ) {
         match clients[key].read(scratch) {
             // Closing would discard the last replies, so the client gets the rest of `LINGER`.
-            Ok(Some(0)) if queue_limits::is_burden(cx, clients, key) => return,
+            Ok(Some(0)) if needs_reset(cx, &clients[key]) => return,
             Ok(Some(0)) | Err(_) => return clients.close(cx, key, CloseReason::Finished),
             Ok(Some(_)) => self.last_input = cx.now,
             Ok(None) => {}

@@ -60,6 +60,9 @@ impl RegionHandle {
     /// Starts the loop of another region.
     pub fn start(&self, cx: &Context, id: RegionId) -> Result<(), ServerError> {
         let Some(reloader) = &cx.settings.reloader else { return Ok(()) };
-        Ok(self.regions.start(&*cx.system, &[id], reloader)?)
+        for region in self.regions.add(&[id], reloader) {
+            cx.system.start_region(region)?;
+        }
+        Ok(())
     }
 }

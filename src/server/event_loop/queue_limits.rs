@@ -14,11 +14,10 @@
 //! limits unsent bytes, so that a few slow readers do not force it to close any. Bytes in transit
 //! do not count toward this limit.
 
-use super::client_table::Clients;
+use super::client_table::{Clients, log_failed_option};
 use super::context::Context;
 use crate::clients::client::{Client, ClientKey, LEAST_QUEUE_BYTES};
 use crate::daemon::system::Heap;
-use std::io;
 use std::rc::Rc;
 
 /// A process with this much memory has time to close connections before their queues fill it.
@@ -44,8 +43,8 @@ pub(super) fn begin(cx: &Context, clients: &mut Clients, key: ClientKey) {
     let Some(first_bytes) = clients[key].queue_limit else { return };
     let bytes = share_of(cx, clients.len());
     let socket = clients[key].socket.socket();
-    log_failure(socket.limit_unsent(bytes.max(first_bytes) as u32));
-    log_failure(socket.limit_received(first_bytes as u32));
+    log_failed_option(socket.limit_unsent(bytes.max(first_bytes) as u32));
+    log_failed_option(socket.limit_received(first_bytes as u32));
     if bytes >= USUAL_QUEUE_BYTES {
         widen(cx, clients, key);
     }
@@ -88,24 +87,7 @@ pub(super) fn lift(cx: &mut Context, clients: &Clients) {
     }
 
     for client in clients.values().filter(|client| client.queue_limit.is_some()) {
-        log_failure(client.socket.socket().limit_unsent(u32::MAX));
-    }
-}
-
-/// Whether closing must reset this connection, because socket queues leave the process short of
-/// memory. After a normal close, the process could not free the unsent bytes.
-pub(super) fn is_burden(cx: &mut Context, clients: &Clients, key: ClientKey) -> bool {
-    let eighth = cx.limits.process_bytes / 8;
-    cx.memory_gauge.counts_sockets()
-        && clients[key].queued_bytes() > LEAST_QUEUE_BYTES
-        && cx.memory_gauge.exceeds(cx.now, 6 * eighth)
-        && cx.memory_gauge.socket_bytes() as u64 >= eighth
-}
-
-/// Called before a connection is closed.
-pub(super) fn discard_burden(cx: &mut Context, clients: &Clients, key: ClientKey) {
-    if is_burden(cx, clients, key) {
-        log_failure(clients[key].socket.socket().reset_on_drop());
+        log_failed_option(client.socket.socket().limit_unsent(u32::MAX));
     }
 }
 
@@ -117,13 +99,6 @@ fn widen(cx: &Context, clients: &mut Clients, key: ClientKey) {
     let bytes = share_of(cx, clients.wide_count() + usize::from(!clients[key].is_wide()));
     if clients[key].queue_limit < Some(bytes) {
         clients.raise_queue_limit(key, bytes);
-        log_failure(clients[key].socket.socket().limit_received(bytes as u32));
-    }
-}
-
-/// A Unix socket lacks some of these options.
-fn log_failure(result: io::Result<()>) {
-    if let Err(e) = result {
-        log::debug!("clients: cannot limit the queues of a socket error={:?}", e.to_string());
+        log_failed_option(clients[key].socket.socket().limit_received(bytes as u32));
     }
 }

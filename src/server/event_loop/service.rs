@@ -5,7 +5,7 @@ use crate::peers::Standing;
 use beachdb_base::ReplicaId;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId};
-pub use beachdb_node::Node;
+use beachdb_node::Node;
 use beachdb_node::handshake::{Receiver, Remarks};
 use beachdb_node::{Action, MembersStamp};
 use beachdb_node::{Event, NodeState, Tuning};

@@ -5,11 +5,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "clients of the loop are threads, and wait")]
 
-use super::service::{Node, Service};
 use super::*;
 use crate::clients::connection::Timeouts;
 use crate::config::settings::MIN_SEGMENT_BYTES;
-use crate::daemon::system::{OsSystem, System};
+use crate::daemon::os_system::OsSystem;
+use crate::daemon::system::System;
 use crate::nanos;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{CloseReason, Counters};

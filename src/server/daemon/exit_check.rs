@@ -1,4 +1,4 @@
-//! [`LastLook`]: checks the data directory before the process reports its end.
+//! [`ExitCheck`]: checks the data directory before the process reports its end.
 //!
 //! The process may report that every acknowledged write is safe only if the files still exist. The
 //! node checks this every second ([`beachdb_node`]), but a fatal error may be the first sign of a
@@ -13,11 +13,11 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Handles of the data directories, for a last check when the process ends with an error.
-pub(crate) struct LastLook {
+pub(crate) struct ExitCheck {
     dirs: Vec<(PathBuf, Arc<dyn HeldDir>)>,
 }
 
-impl LastLook {
+impl ExitCheck {
     /// Takes the handles while the data directory is open.
     pub fn prepare(disk: &dyn Disk, data_dir: &Path) -> Self {
         let paths = [data_dir.to_path_buf(), data_dir.join("engine"), data_dir.join("raft")];
@@ -28,7 +28,7 @@ impl LastLook {
 
     /// Returns a sentence on whether the acknowledged writes are safe. It waits at most
     /// [`PATIENCE`].
-    pub fn words(self) -> String {
+    pub fn verdict(self) -> String {
         match os::within(PATIENCE, move || fault(&self.dirs)) {
             Some(None) => "every acknowledged write is safe; start the node again to recover".to_owned(),
             Some(Some(fault)) => {
@@ -66,11 +66,11 @@ mod tests {
         for part in ["engine", "raft"] {
             disk.create_dir_all(&data.join(part)).unwrap();
         }
-        assert!(LastLook::prepare(&disk, data).words().contains("is safe"));
-        let look = LastLook::prepare(&disk, data);
+        assert!(ExitCheck::prepare(&disk, data).verdict().contains("is safe"));
+        let check = ExitCheck::prepare(&disk, data);
         disk.remove_dir(&data.join("raft")).unwrap();
-        let words = look.words();
+        let words = check.verdict();
         assert!(words.ends_with("survived: /data/raft was removed"), "{words}");
-        assert!(!LastLook::prepare(&disk, data).words().contains("is safe"));
+        assert!(!ExitCheck::prepare(&disk, data).verdict().contains("is safe"));
     }
 }
