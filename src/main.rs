@@ -5,9 +5,9 @@
 
 use beachdb_env::os::{self, CachingAllocator, OsClock, OsDisk, OsRandom};
 use beachdb_env::{Env, ReservingDisk};
-use beachdb_server::config::{self, Command, DemoArgs, Given, ShowError};
+use beachdb_server::config::{self, Given, ShowError};
 use beachdb_server::etcd_flags::{self, CommandLine, Invocation};
-use beachdb_server::{self as server, Logging, etcd_dir};
+use beachdb_server::{self as server, Command, DemoArgs, Logging, etcd_dir};
 use clap::CommandFactory;
 use clap::parser::ValueSource;
 use std::ffi::OsString;
@@ -77,7 +77,7 @@ fn run() -> i32 {
         return refuse(&[why]);
     }
     server::keep_modes_of(&config.data_dir());
-    if let Err(e) = etcd_dir::check_start(&OsDisk::new(), &config) {
+    if let Err(e) = server::check_start(&OsDisk::new(), &config) {
         return code(Err(e));
     }
     let logging = match Logging::start(&config, Arc::new(OsClock::new())) {

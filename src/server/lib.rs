@@ -10,7 +10,8 @@
 //! | `event_loop` | The loop: turns, fairness, limits, timers, signals |
 //! | `clients` | A client `connection`, logins, request records |
 //! | `peers` | The links to the other nodes, and the messages on them |
-//! | `commands` | The commands `health`, `recover`, `rejoin`, and `restore`; `etcd_dir` |
+//! | `commands` | The command line, and the commands `health`, `recover`, `rejoin`, and `restore` |
+//! | `etcd_dir` | Keeps `beachd` and etcd out of each other's data directories |
 //! | `config` | The `settings`, their translation from `etcd_flags`, and the reload after SIGHUP |
 //! | `http` | The HTTP port: probes, metrics, and the live page |
 //! | `observation` | The log, `metrics`, and the flight recorder |
@@ -27,6 +28,8 @@ mod commands;
 pub mod config;
 mod daemon;
 mod embedded;
+#[doc(hidden)]
+pub mod etcd_dir;
 mod event_loop;
 mod http;
 mod net;
@@ -42,12 +45,14 @@ pub use embedded::{EmbeddedError, Server, ServerConfig};
 #[doc(hidden)]
 pub use {
     clients::connection,
+    commands::cli::{Cli, Command, DemoArgs},
     commands::pod::PodNode,
-    commands::{etcd_dir, health, recover, rejoin, restore},
+    commands::{health, recover, rejoin, restore},
     config::etcd_flags,
     config::process::{end_by_signals, fit_allocator, keep_files_from_others, keep_modes_of},
     config::reload::Reloader,
-    config::{Cli, Config, ConfigError},
+    config::start_plan::check_start,
+    config::{Config, ConfigError},
     daemon::regions::FurtherRegion,
     daemon::run,
     daemon::system::{SIGNAL_TOKEN, System},

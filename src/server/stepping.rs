@@ -1,8 +1,8 @@
 //! Lets the simulator run the server on its own [`System`].
 
-use crate::commands::etcd_dir;
+use crate::commands::cli::{Cli, Command};
 use crate::config::etcd_flags::{self, Invocation};
-use crate::config::{Cli, Command, Config, Given};
+use crate::config::{Config, Given};
 use crate::daemon::further_region::Attempt;
 use crate::daemon::region_loop::RegionLoop;
 use crate::daemon::regions::Process;
@@ -36,7 +36,7 @@ impl Daemon {
     pub fn start(system: Rc<dyn System>, words: &[String]) -> Result<Option<Self>, Box<dyn Error>> {
         let env = system.blocking_env();
         let (cli, given, config) = read_settings(words, &*env.disk)?;
-        etcd_dir::check_start(&*env.disk, &config)?;
+        crate::check_start(&*env.disk, &config)?;
         let restore = match &cli.command {
             None => None,
             Some(Command::Restore(args)) if !args.no_start => Some(args),

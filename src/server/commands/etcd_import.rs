@@ -8,65 +8,13 @@
 //! - etcd's files are only read and renamed.
 //! - The rename of `member` completes the import. After an earlier crash, it begins again.
 
-use super::etcd_dir::{self, FIRST_WAL};
 use super::restore::{self, files, log_progress};
-use crate::config::start_plan::SeedState;
-use crate::config::{Advertised, Config, read_text, settings};
-use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
-use beachdb_etcd::RestoredMembers;
+use crate::config::start_plan::{Record, SeedState};
+use crate::config::{Advertised, Config, settings};
+use crate::etcd_dir::{self, FIRST_WAL, restored_members};
+use beachdb_env::{Env, Random};
 use beachdb_node::Seed;
 use beachdb_node::{RestoreError, RestorePlan};
-use std::path::Path;
-
-const RECORD_NAME: &str = "IMPORT";
-const RECORD_VERSION: u32 = 1;
-
-/// The file `IMPORT` in a seed.
-#[derive(serde::Serialize, serde::Deserialize)]
-pub(crate) struct Record {
-    version: u32,
-    pub hash: u64,
-    pub members: RestoredMembers,
-}
-
-impl Record {
-    /// Returns `None` if the data directory has no imported seed.
-    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, String> {
-        let seed = Seed::of(disk, dir);
-        let paths = [seed.dir(), seed.chosen_dir()].map(|dir| dir.join(RECORD_NAME));
-        let Some(path) = paths.iter().find(|path| disk.exists(path).unwrap_or(false)) else {
-            return Ok(None);
-        };
-        match serde_json::from_str(&read_text(path, disk).map_err(|error| error.to_string())?) {
-            Ok(record @ Self { version: RECORD_VERSION, .. }) => Ok(Some(record)),
-            _ => Err(format!(
-                "{} is damaged, or from a newer version; restore again",
-                path.display()
-            )),
-        }
-    }
-
-    fn write(&self, disk: &dyn Disk, seed_dir: &Path) -> IoResult<()> {
-        let file = disk.open(&seed_dir.join(RECORD_NAME), OpenMode::CreateNew)?;
-        file.write_at(0, &serde_json::to_vec(self).expect("it has a form in JSON"))?;
-        file.sync_data()?;
-        disk.sync_dir(seed_dir)
-    }
-}
-
-/// The members in a directory that etcdutl has restored, unless etcd has written to it since.
-pub(crate) fn restored_members(
-    disk: &dyn Disk,
-    dir: &Path,
-    wal_dir: Option<&Path>,
-) -> Option<RestoredMembers> {
-    if !disk.exists(&dir.join("member/snap/db")).ok()? {
-        return None;
-    }
-    // `etcd_dir::check` reports a damaged log.
-    let (_, wal) = etcd_dir::read_only_wal(disk, dir, wal_dir)?;
-    RestoredMembers::of_wal(&wal).ok()?
-}
 
 /// Imports the directory, and leaves its seed in this state. The caller holds the lock. Blocks.
 pub(crate) fn run(
@@ -94,7 +42,7 @@ pub(crate) fn run(
         .map_err(|why| RestoreError::of_source(&database, why))?;
     let source = files::restore(env, &mut plan, &options, random, log_progress, &mut None)?;
     restore::warn_of_jump(env, &seed.dir(), &options);
-    Record { version: RECORD_VERSION, hash, members }.write(disk, &seed.dir())?;
+    Record::new(hash, members).write(disk, &seed.dir())?;
 
     // 2. Many runbooks replace only `member`, so the directory may still have the node's data.
     let moved = seed.move_data_aside().map_err(|error| {

@@ -9,7 +9,7 @@
 
 use super::health;
 use super::restore::warn_of_recovery_jump;
-use crate::config::start_plan::SeedState;
+use crate::config::start_plan::{FORCED_MARK, SeedState};
 use crate::config::{Config, Formation, settings};
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, MemberRole};
@@ -23,17 +23,10 @@ use beachdb_tls::{CertificateFault, ClientTls, SessionError};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read};
-use std::path::Path;
 
-const MARK: &str = "FORCED";
 const CUT_LOG: &str = "the log was cut short, so acknowledged writes may be missing; nothing was \
     changed; if this directory is a copy, copy it again; otherwise, beachd recover \
     --force-new-cluster accepts the loss and keeps the remaining data";
-
-/// Whether the flag has acted. If that is unknown, it must not act, and [`record`] reports why.
-pub(crate) fn has_mark(disk: &dyn Disk, dir: &Path) -> bool {
-    disk.exists(&dir.join(MARK)).unwrap_or(true)
-}
 
 /// Recovers the data directory, whose seed has this state if there is one. Blocks.
 pub(crate) fn run(
@@ -203,7 +196,7 @@ fn is_unrelated(reply: &SurveyReply, old: ClusterUid, config: &Config) -> bool {
 /// Records whether this start has the flag. Call it before the opened node takes its first step.
 pub(crate) fn record(disk: &dyn Disk, config: &Config) -> IoResult<()> {
     let dir = config.data_dir();
-    let mark = dir.join(MARK);
+    let mark = dir.join(FORCED_MARK);
     match (config.forces_new_cluster(), disk.exists(&mark)?) {
         (false, false) => return Ok(()),
         (false, true) => disk.remove(&mark)?,

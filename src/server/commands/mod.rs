@@ -1,6 +1,6 @@
-//! The commands and checks that run without an event loop.
+//! The command line, and the commands that run without an event loop.
 
-pub mod etcd_dir;
+pub mod cli;
 pub(crate) mod etcd_import;
 pub(crate) mod forced_start;
 pub mod health;

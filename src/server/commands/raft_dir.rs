@@ -13,16 +13,15 @@
 
 mod location;
 
-use super::etcd_dir;
-use super::etcd_import::Record;
+use crate::config::start_plan::Record;
 use crate::config::{Config, settings};
+use crate::etcd_dir;
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::os::special_files::{read_link, write_link};
 use beachdb_env::{DirEntry, Disk, Random};
 use beachdb_node::has_data_besides;
 use location::Location;
-pub(crate) use location::resolve;
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -8,6 +8,7 @@
 pub(crate) mod files;
 
 use crate::commands::next_steps::{Host, split_region};
+use crate::config::files::is_file;
 use crate::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID, REVISION_JUMP};
 use crate::config::start_plan::{Directory, StartPlan};
 use crate::config::{Advertised, Config, Formation, Values};
@@ -172,24 +173,24 @@ pub fn run(
     let start = StartPlan::new(config, &at, true, directory).map_err(io::Error::other)?;
     super::raft_dir::prepare(&*env.disk, random, config)?;
     if start.guards_early {
-        super::etcd_dir::guard(&*env.disk, &config.data_dir());
+        crate::etcd_dir::guard(&*env.disk, &config.data_dir());
     }
 
     let mut plan = plan(args, config, &at, random);
     let options = options(config);
     let mut choice = None;
-    if !files::is_file(&*env.disk, &plan.from) {
+    if !is_file(&*env.disk, &plan.from) {
         let done = restore_checkpoint(env, &mut plan, &options, &mut choice)?;
         note_choice(choice.as_ref(), print_progress);
         warn_of_jump(env, &plan.data_dir, &options);
-        crate::commands::etcd_dir::guard(&*env.disk, &plan.data_dir);
+        crate::etcd_dir::guard(&*env.disk, &plan.data_dir);
         warn_of_lockout(env, config);
         return Ok(report(&*env.disk, &plan, &options, &done, out)?);
     }
     let source = files::restore(env, &mut plan, &options, random, print_progress, &mut choice)?;
     note_choice(choice.as_ref(), print_progress);
     warn_of_jump(env, &plan.data_dir, &options);
-    crate::commands::etcd_dir::guard(&*env.disk, &plan.data_dir);
+    crate::etcd_dir::guard(&*env.disk, &plan.data_dir);
     let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
     warn_of_lockout(env, config);
     let (from, dir) = (from.display(), data_dir.display());
@@ -297,7 +298,7 @@ pub(crate) fn before_start(
     let options = options(config);
     let mut choice = None;
     let warn = |note: &str| log::warn!("restore: the keys are rewound note={note:?}");
-    if files::is_file(&*env.disk, &plan.from) {
+    if is_file(&*env.disk, &plan.from) {
         let source = files::restore(env, &mut plan, &options, random, log_progress, &mut choice)?;
         note_choice(choice.as_ref(), warn);
         warn_of_jump(env, &plan.data_dir, &options);
@@ -420,7 +421,7 @@ pub fn verify(
     out: &mut dyn Write,
 ) -> Result<(), RestoreCommandError> {
     let dir: &Path = &args.data_dir;
-    if files::is_file(&*env.disk, dir) {
+    if is_file(&*env.disk, dir) {
         let damaged = |why| RestoreCommandError::Damaged {
             faults: vec![format!("{}: {why}", dir.display())],
         };

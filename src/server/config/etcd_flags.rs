@@ -33,9 +33,9 @@ mod urls;
 mod words;
 
 pub(crate) use advice::with_etcd_flags;
-pub(crate) use members::{Entry, MemberFlags};
+pub(crate) use members::{Entry, MEMBER, MemberFlags};
 
-use crate::config::{FORCED, TRANSLATED, settings};
+use crate::config::settings;
 use beachdb_env::Disk;
 use beachdb_etcd::ETCD_VERSION;
 use beachdb_etcd::flags::table::{self, Rule};
@@ -43,6 +43,11 @@ use beachdb_etcd::flags::{self, Flags, Reading};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use std::ffi::OsString;
 use std::path::Path;
+
+/// The hidden flag that marks a command line as a translation of etcd's flags.
+pub(crate) const TRANSLATED: &str = "translated-from-etcd";
+/// The hidden flag for etcd's `--force-new-cluster`. Plain `beachd` has `recover` instead.
+pub(crate) const FORCED: &str = "forced-by-etcd-flag";
 
 /// The commands that take etcd's flags after `--`.
 const COMMANDS: [&str; 3] = ["restore", "check-config", "print-config"];

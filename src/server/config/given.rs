@@ -6,27 +6,21 @@
 //!   problems.
 
 use super::addresses::{self, Resolve};
+use super::files::{is_file, read_text, real_path};
 use super::settings::{ALL, CLUSTER_ID};
-use super::{Cli, Command, Config, ConfigError, Origin, Purpose, Values};
-use crate::commands::{recover, restore};
+use super::{Config, ConfigError, Origin, Purpose, Values};
 use crate::config::etcd_flags::{self, MemberFlags};
 use crate::config::sizes::Resources;
 use crate::config::start_plan::{Directory, MemberSettings};
 use beachdb_base::character::{advice, show_character};
-use beachdb_base::text_reader::{Decoding, decode};
-use beachdb_base::{IgnoredVariable, ignored_variables, nearest};
-use beachdb_env::{Disk, OpenMode};
+use beachdb_base::{IgnoredVariable, nearest};
+use beachdb_env::Disk;
 use beachdb_node::RestoreOptions;
-use clap::{CommandFactory, FromArgMatches};
-use std::ffi::OsString;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
-
-/// A longer config file is refused.
-const MAX_CONFIG_BYTES: u64 = 1 << 20;
 
 /// One thing that is wrong, and where.
 #[derive(Debug)]
@@ -73,89 +67,22 @@ impl std::error::Error for Problems {}
 #[derive(Clone, Debug, Default)]
 pub struct Given {
     /// The values from the command line and the environment.
-    settings: Values,
-    file: Option<PathBuf>,
-    purpose: Purpose,
-    ignored: Vec<IgnoredVariable>,
+    pub(crate) settings: Values,
+    pub(crate) file: Option<PathBuf>,
+    pub(crate) purpose: Purpose,
+    pub(crate) ignored: Vec<IgnoredVariable>,
     /// The source and the options of a restore.
-    restore: Option<(PathBuf, RestoreOptions)>,
+    pub(crate) restore: Option<(PathBuf, RestoreOptions)>,
     /// `--revision-jump` of `beachd recover`.
-    recovery_jump: Option<u64>,
-    member_flags: Option<MemberFlags>,
+    pub(crate) recovery_jump: Option<u64>,
+    pub(crate) member_flags: Option<MemberFlags>,
     /// The settings that the running node derived from `member_flags`.
-    member: Option<MemberSettings>,
-    has_etcd_flags: bool,
-    forces_new_cluster: bool,
+    pub(crate) member: Option<MemberSettings>,
+    pub(crate) has_etcd_flags: bool,
+    pub(crate) forces_new_cluster: bool,
 }
 
 impl Given {
-    /// Reads the command line, program name first, with the environment as a fallback.
-    ///
-    /// # Errors
-    /// Wrong usage, and what clap treats as such: `--help` and `--version`.
-    pub fn read(
-        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
-    ) -> Result<(Cli, Self), clap::Error> {
-        Self::read_by(Cli::command(), words)
-    }
-
-    /// The same without the environment of this process.
-    pub(crate) fn read_flags(words: &[OsString]) -> Result<(Cli, Self), clap::Error> {
-        let without_variables = |it: clap::Command| it.mut_args(|flag| flag.env(None::<&str>));
-        Self::read_by(without_variables(Cli::command()).mut_subcommands(without_variables), words)
-    }
-
-    /// The same with this form of the command line.
-    pub(super) fn read_by(
-        mut command: clap::Command,
-        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
-    ) -> Result<(Cli, Self), clap::Error> {
-        // clap's own short help would repeat the long descriptions of the commands and the flags.
-        let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
-        if words.iter().any(|word| word == "-h") {
-            command = command.override_help(super::help::SUMMARY);
-        }
-
-        let matches = command.try_get_matches_from(words).map_err(etcd_flags::add_hint)?;
-        let mut cli = Cli::from_arg_matches(&matches)?;
-        let own_matches = matches.subcommand().map_or(&matches, |(_, own)| own);
-        if let Some(Command::Verify(args)) = &mut cli.command
-            && let Some(path) = own_matches.get_one::<PathBuf>("path")
-        {
-            args.data_dir.clone_from(path);
-        }
-        let given = match &cli.command {
-            Some(Command::CheckConfig(args) | Command::PrintConfig(args)) => {
-                Self::of(&args.settings, args.config.as_ref())
-            }
-            Some(Command::Restore(args)) => {
-                let given = Self::of(&args.settings, args.config.as_ref());
-                let purpose = if args.no_start { Purpose::RestoreOnly } else { Purpose::Restore };
-                let restore = Some((args.from.clone(), restore::options_in(own_matches)));
-                Self { purpose, restore, ..given }
-            }
-            Some(Command::Recover(_)) => {
-                let recovery_jump = own_matches.get_one(recover::JUMP).copied();
-                Self { recovery_jump, ..Self::of(&cli.settings, cli.config.as_ref()) }
-            }
-            _ => Self::of(&cli.settings, cli.config.as_ref()),
-        };
-        let has_etcd_flags = own_matches.get_flag(super::TRANSLATED);
-        let forces_new_cluster = matches.get_flag(super::FORCED);
-        let member_flags = own_matches.get_one(super::MEMBER).cloned();
-        Ok((cli, Self { member_flags, has_etcd_flags, forces_new_cluster, ..given }))
-    }
-
-    fn of(settings: &Values, file: Option<&PathBuf>) -> Self {
-        let settings = settings.clone();
-        let file = file.cloned();
-        let has_flag = |flag: &clap::Arg| {
-            matches!(settings.origin(flag.get_long().unwrap_or_default()), Origin::Flag { .. })
-        };
-        let ignored = ignored_variables("BEACHD_", &Cli::command(), has_flag, std::env::vars_os());
-        Self { settings, file, purpose: Purpose::Run, ignored, ..Self::default() }
-    }
-
     /// Warnings about environment variables that look like settings but are ignored, one sentence
     /// each.
     #[must_use]
@@ -199,7 +126,7 @@ impl Given {
         }
         self.settings.change_paths(|name, path| {
             if name == super::settings::DATA_DIR.setting.name {
-                crate::commands::raft_dir::resolve(disk, path, |_| {})
+                real_path(disk, path, |_| {})
             } else {
                 std::path::absolute(path)
             }
@@ -297,7 +224,7 @@ impl Given {
         if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
             config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
             let lacks_name = settings.origin(CLUSTER_ID.setting.name) == Origin::Default;
-            if lacks_name && !restore::files::is_file(disk, from) {
+            if lacks_name && !is_file(disk, from) {
                 let problem = match disk.exists(from) {
                     Ok(false) => "does not exist; correct --from",
                     _ => "is not a file, and the restore of a checkpoint needs --cluster-id NAME",
@@ -316,11 +243,6 @@ impl Given {
         }));
         config.filter(|_| problems.is_empty()).ok_or(Problems(problems))
     }
-}
-
-/// Reads the value of the hidden flag [`MEMBER`](super::MEMBER).
-pub(super) fn parse_member(json: &str) -> Result<MemberFlags, serde_json::Error> {
-    serde_json::from_str(json)
 }
 
 /// Adds the settings of a member as if they were flags. Returns the warnings.
@@ -402,19 +324,4 @@ fn read_file(path: &Path, disk: &dyn Disk, problems: &mut Vec<Problem>) -> Value
         problems.push(Problem { origin, error: ConfigError::BadForm(fault) });
     }
     settings
-}
-
-pub(crate) fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigError> {
-    let bad =
-        |what: String| ConfigError::BadForm(format!("config file {}: {what}", path.display()));
-    let file = disk.open(path, OpenMode::Read)?;
-    // Some file systems do not report the length of a file.
-    let mut bytes = vec![0; MAX_CONFIG_BYTES as usize + 1];
-    let read = file.read_at(0, &mut bytes)?;
-    let len = file.len()?.max(read as u64);
-    if len > MAX_CONFIG_BYTES {
-        return Err(bad(format!("the file has {len} bytes, which is too long for a config file")));
-    }
-    bytes.truncate(read);
-    decode(&bytes, Decoding::UTF_8).map_err(bad)
 }

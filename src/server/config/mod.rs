@@ -6,9 +6,8 @@
 //!
 //! - `settings` has the table of all settings, with their defaults, ranges, and help. [`Values`]
 //!   holds the value of each setting.
-//! - [`Cli`] is the command line, with the environment as a fallback (clap reads both). [`Given`]
-//!   has its values and the config file, which can be read again. [`Config`] is the result:
-//!   complete, checked, with addresses resolved.
+//! - [`Given`] has the values of the command line and the environment, and the config file, which
+//!   can be read again. [`Config`] is the result: complete, checked, with addresses resolved.
 //! - An unknown key in the file is an error that names the file and the line. So is a value of the
 //!   wrong form. All problems are reported together ([`Problems`]).
 //! - Everything refused here is wrong usage: exit code 2, before anything was opened or changed.
@@ -21,9 +20,9 @@ pub(crate) mod budget;
 pub(crate) mod cautions;
 pub mod etcd_flags;
 pub(crate) mod exposure;
+pub(crate) mod files;
 pub(crate) mod form;
 mod given;
-mod help;
 pub(crate) mod process;
 pub(crate) mod reload;
 pub(crate) mod settings;
@@ -34,23 +33,17 @@ mod tls;
 mod values;
 
 pub(crate) use addresses::Addresses;
-pub(crate) use given::read_text;
 pub use given::{Given, Problem, Problems};
 pub use settings::manual;
 pub use show::{ShowArgs, ShowError, check_config, print_config};
 pub use values::{Origin, Shown, Values};
 
-use crate::commands::health::HealthArgs;
-use crate::commands::recover::RecoverArgs;
-use crate::commands::rejoin::RejoinArgs;
-use crate::commands::restore::{RestoreArgs, VerifyArgs};
 use crate::config::sizes::{Chosen, Resources, Sizes};
 use crate::config::start_plan::MemberSettings;
 use crate::net::tls_config::{TlsFiles, TlsOptions};
 use addresses::Resolve;
 use beachdb_base::NodeId;
 use beachdb_base::units::show_duration;
-use beachdb_env::os::path_parser;
 use beachdb_node::RestoreOptions;
 use beachdb_node::handshake::Expectations;
 use form::{FromValue, Value};
@@ -65,77 +58,6 @@ use std::path::PathBuf;
 
 /// File descriptors that are not connections: listeners, epoll, log segments, sstables.
 pub(crate) const RESERVED_DESCRIPTORS: u64 = 1_024;
-
-/// The hidden flag that marks a command line as a translation of etcd's flags.
-pub(crate) const TRANSLATED: &str = "translated-from-etcd";
-/// The hidden flag that carries etcd's flags of the membership, as JSON.
-pub(crate) const MEMBER: &str = "member-flags-of-etcd";
-/// The hidden flag for etcd's `--force-new-cluster`. Plain `beachd` has `recover` instead.
-pub(crate) const FORCED: &str = "forced-by-etcd-flag";
-
-/// The command line.
-#[derive(clap::Parser, Debug, Default)]
-#[command(
-    name = "beachd",
-    version = beachdb_version::TEXT,
-    about = "The BeachDB daemon: a durable key-value database over TCP",
-    after_help = format!("{}\n\n{}", help::EXAMPLES, beachdb_base::units::NOTATION),
-    arg = clap::Arg::new(TRANSLATED).long(TRANSLATED).action(clap::ArgAction::SetTrue).global(true).hide(true),
-    arg = clap::Arg::new(MEMBER).long(MEMBER).value_parser(given::parse_member).global(true).hide(true),
-    arg = clap::Arg::new(FORCED).long(FORCED).action(clap::ArgAction::SetTrue).hide(true),
-    args_conflicts_with_subcommands = true,
-    subcommands = [
-        <DemoArgs as clap::CommandFactory>::command(),
-        clap::Command::new("etcd").about("Run with etcd's flags, variables, and default ports; `beachd etcd --help` lists them"),
-    ]
-)]
-pub struct Cli {
-    /// Read settings from this TOML file
-    #[arg(long, env = "BEACHD_CONFIG", value_name = "FILE", value_parser = path_parser())]
-    pub config: Option<PathBuf>,
-    /// The settings.
-    #[command(flatten)]
-    pub settings: Values,
-    /// Something other than running the daemon.
-    #[command(subcommand)]
-    pub command: Option<Command>,
-}
-
-/// Run three nodes in a temporary directory, with a load, and with a page that can kill, pause,
-/// and isolate them
-#[derive(clap::Parser, Debug)]
-#[command(name = "demo", bin_name = "beachd demo", display_order = 0)]
-pub struct DemoArgs {
-    /// Port for clients. The page is at PORT+2, and node N has the four ports from PORT+100*N on.
-    /// Without this flag, the demo adds 1000 until all its ports are free
-    #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
-    pub port: u16,
-}
-
-/// What `beachd` does besides running, or first.
-#[derive(clap::Subcommand, Debug)]
-pub enum Command {
-    /// Create a new cluster from a backup, a snapshot of etcd, or a checkpoint
-    Restore(RestoreArgs),
-    /// Check every block of a backup, a checkpoint, or a data directory that is not in use;
-    /// changes nothing
-    Verify(VerifyArgs),
-    /// Move the damaged data of this node aside, so that the node can return to its cluster as a
-    /// new member
-    Rejoin(RejoinArgs),
-    /// Turn this node into a new single-node cluster if a majority of the voters is permanently
-    /// lost; can lose acknowledged writes
-    Recover(RecoverArgs),
-    /// Report every problem in the settings, with file and line; exit code 0 or 2. Does not open
-    /// the data directory
-    CheckConfig(ShowArgs),
-    /// Print every setting with its value and origin, as a config file or as JSON. Does not open
-    /// the data directory
-    PrintConfig(ShowArgs),
-    /// Check whether the node on this machine is alive; exit code 0 or 1. Use this as the health
-    /// check of a container
-    Health(HealthArgs),
-}
 
 /// The complete, checked configuration.
 #[derive(Clone, Debug)]
@@ -178,7 +100,7 @@ pub(crate) struct Advertised {
 
 /// What the settings are for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Purpose {
+pub(crate) enum Purpose {
     /// A daemon that runs.
     #[default]
     Run,

@@ -14,7 +14,6 @@ use super::form::Form::{
 };
 use super::form::{Form, Value};
 use crate::net::tls_config::PEER_NAME;
-use crate::observation::logging;
 use beachdb_base::limits;
 use beachdb_base::limits::LOG_RESERVE_BYTES;
 use beachdb_base::new_history::NewHistory;
@@ -158,7 +157,7 @@ settings! {
     ADVERTISE: String = { name: "advertise", default: Computed("--listen"), help: "Address that clients are redirected to", ..GENERAL }
     ADVERTISE_PEER: String = { name: "advertise-peer", default: Computed("this node's address in --initial-cluster, or --peer-listen"),
         help: "Address that other nodes connect to", ..GENERAL }
-    LOG: String = { name: "log", metavar: "LEVEL", check: logging::check, default: Fixed("info"), is_live: true,
+    LOG: String = { name: "log", metavar: "LEVEL", check: check_log_filter, default: Fixed("info"), is_live: true,
         help: "Level of the log on stderr: off, error, warn, info, debug, trace, or module=level,...",
         manual: "Level of the log on stderr: `off`, `error`, `warn`, `info`, `debug`, `trace`, or `module=level,…`", ..GENERAL }
 
@@ -312,6 +311,22 @@ settings! {
 /// The items of a list with commas.
 pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim_ascii).filter(|item| !item.is_empty())
+}
+
+/// Checks a filter: a comma-separated list of `LEVEL` or `MODULE=LEVEL`. Empty parts are ignored.
+///
+/// # Errors
+/// What is wrong with it, in words.
+pub(super) fn check_log_filter(filter: &str) -> Result<(), String> {
+    for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let level = part.rsplit_once('=').map_or(part, |(_, level)| level);
+        if level.parse::<log::LevelFilter>().is_err() {
+            return Err(format!(
+                "`{level}` is not a log level, expected off, error, warn, info, debug, trace, or MODULE=LEVEL"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn check_tls_version(name: &str) -> Result<(), String> {

@@ -34,17 +34,20 @@
 
 mod directory;
 mod etcd_member;
+mod import_record;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use directory::Directory;
+pub(crate) use directory::{Directory, FORCED_MARK};
 pub(crate) use etcd_member::MemberSettings;
+pub(crate) use import_record::Record;
 
 use super::{Advertised, Config, Formation, settings};
-use crate::commands::etcd_dir::BelongsToEtcd;
+use crate::etcd_dir::BelongsToEtcd;
 use crate::nanos;
 use crate::peers::LISTEN_NS;
 use beachdb_base::NodeId;
+use beachdb_env::Disk;
 use beachdb_node::Bootstrap;
 use beachdb_node::handshake::Expectations;
 use std::collections::BTreeMap;
@@ -166,6 +169,17 @@ impl StartPlan {
             Some(Opening::of_first_region(config, at))
         };
         Ok(Self { source, guards_early, force, first_region })
+    }
+}
+
+/// Like [`check`](crate::etcd_dir::check), but it accepts a directory that the start will import. The start reports its
+/// other refusals itself.
+pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd> {
+    let at = config.advertised(&config.addresses());
+    let directory = Directory::read(disk, config.values());
+    match StartPlan::new(config, &at, config.is_for_restore(), directory) {
+        Err(Refusal::OfEtcd(files)) => Err(files),
+        _ => Ok(()),
     }
 }
 

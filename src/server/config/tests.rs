@@ -2,6 +2,7 @@
 
 use super::settings::*;
 use super::*;
+use crate::commands::cli::{Cli, Command, help};
 use beachdb_base::limits;
 use beachdb_env::sim;
 use clap::CommandFactory;
@@ -514,5 +515,17 @@ fn an_election_takes_several_heartbeats() {
     ] {
         let e = load(args, "").unwrap_err().to_string();
         assert!(e.starts_with("--heartbeat") || e.starts_with("--election-timeout"), "{e}");
+    }
+}
+
+#[test]
+fn a_filter_is_levels_and_modules_with_levels() {
+    for good in
+        ["off", "info", "DEBUG", "warn,beachdb::raft=trace", "beachdb=debug, mio=off", "info,", ""]
+    {
+        assert_eq!(settings::check_log_filter(good), Ok(()), "{good}");
+    }
+    for bad in ["loud", "info,loud", "beachdb::raft", "beachdb=very"] {
+        assert!(settings::check_log_filter(bad).is_err(), "{bad}");
     }
 }

@@ -9,11 +9,11 @@ pub mod regions;
 pub mod system;
 
 use crate::ServerError;
-use crate::commands::etcd_dir;
 use crate::commands::restore::RestoreArgs;
 use crate::config::cautions;
 use crate::config::reload::Reloader;
 use crate::config::{exposure, settings};
+use crate::etcd_dir;
 use beachdb_env::os::OsClock;
 use beachdb_env::{Clock, Env};
 use os_system::OsSystem;

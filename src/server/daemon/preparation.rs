@@ -1,11 +1,11 @@
 //! Carries out the [`StartPlan`] on the data directory. This module decides nothing.
 
 use crate::ServerError;
-use crate::commands::etcd_import::{self, Record};
 use crate::commands::restore::{self, RestoreArgs};
-use crate::commands::{etcd_dir, forced_start, raft_dir};
-use crate::config::start_plan::{Directory, Force, Opening, Source, StartPlan};
+use crate::commands::{etcd_import, forced_start, raft_dir};
+use crate::config::start_plan::{Directory, Force, Opening, Record, Source, StartPlan};
 use crate::config::{Advertised, Config};
+use crate::etcd_dir;
 use crate::net::tls_config::PeerTls;
 use beachdb_base::address::Address;
 use beachdb_env::os::special_files::write_file;

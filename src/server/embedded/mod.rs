@@ -9,7 +9,6 @@ mod system;
 
 pub use config::ServerConfig;
 
-use crate::commands::etcd_dir;
 use crate::config::process;
 use crate::config::settings;
 use crate::daemon::regions::Process;
@@ -89,7 +88,7 @@ impl Server {
         let guest = Arc::new(Guest::new(&config.data_dir()));
         let logging = Logging::unused(Arc::new(OsClock::new()));
         let reloader = Reloader::new(given, config, logging, guest.disk.clone());
-        etcd_dir::check_start(&*guest.disk, reloader.config())
+        crate::check_start(&*guest.disk, reloader.config())
             .map_err(|why| EmbeddedError::Settings(why.to_string()))?;
 
         let own = Arc::clone(&guest);

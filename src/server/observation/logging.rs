@@ -21,7 +21,7 @@ use beachdb_env::os::{self, OsJobs};
 use beachdb_env::{Clock, JobOutput, Jobs, Lane};
 use beachdb_proto::text::without_controls;
 use env_logger::{Target, WriteStyle};
-use log::{Level, LevelFilter, Log, Metadata, Record};
+use log::{Level, Log, Metadata, Record};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -117,7 +117,7 @@ impl Logging {
         Self(Arc::new(Shared { clock, lines, logger, repeats: Mutex::default() }))
     }
 
-    /// Replaces the filter. `check` must have accepted it.
+    /// Replaces the filter. The settings must have accepted it.
     pub(crate) fn set_filter(&self, filter: &str) {
         let logger = logger(filter, &self.0.lines);
         let most = logger.filter();
@@ -336,43 +336,9 @@ fn logger(filter: &str, lines: &Lines) -> env_logger::Logger {
         .build()
 }
 
-/// Checks a filter: a comma-separated list of `LEVEL` or `MODULE=LEVEL`. Empty parts are ignored.
-///
-/// # Errors
-/// What is wrong with it, in words.
-pub fn check(filter: &str) -> Result<(), String> {
-    for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let level = part.rsplit_once('=').map_or(part, |(_, level)| level);
-        if level.parse::<LevelFilter>().is_err() {
-            return Err(format!(
-                "`{level}` is not a log level, expected off, error, warn, info, debug, trace, or MODULE=LEVEL"
-            ));
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_filter_is_levels_and_modules_with_levels() {
-        for good in [
-            "off",
-            "info",
-            "DEBUG",
-            "warn,beachdb::raft=trace",
-            "beachdb=debug, mio=off",
-            "info,",
-            "",
-        ] {
-            assert_eq!(check(good), Ok(()), "{good}");
-        }
-        for bad in ["loud", "info,loud", "beachdb::raft", "beachdb=very"] {
-            assert!(check(bad).is_err(), "{bad}");
-        }
-    }
 
     #[test]
     fn the_filter_decides_what_is_logged_and_can_change() {

@@ -1,10 +1,11 @@
 //! [`Location`]: where `--raft-dir` is, relative to the data directory.
 
 use super::LINK;
+use crate::config::files::real_path;
 use beachdb_env::Disk;
 use beachdb_env::os::special_files::read_link;
 use std::io;
-use std::path::{Component, Path, PathBuf};
+use std::path::Path;
 
 /// It does not depend on how the two paths are spelled, nor on whether they exist yet.
 pub(super) struct Location {
@@ -16,11 +17,11 @@ pub(super) struct Location {
 
 impl Location {
     pub fn of(disk: &dyn Disk, data: &Path, configured: &Path) -> io::Result<Self> {
-        let data = resolve(disk, data, |_| {})?;
+        let data = real_path(disk, data, |_| {})?;
 
         // The path may enter or leave the data directory through a link, so every step counts.
         let mut entries = Vec::new();
-        let real = resolve(disk, configured, |step| {
+        let real = real_path(disk, configured, |step| {
             if let Ok(inner) = step.strip_prefix(&data)
                 && let Some(entry) = inner.iter().next()
             {
@@ -35,27 +36,6 @@ impl Location {
             real == disk.real_path(&usual) || is_beside && read_link(&usual).is_none();
         Ok(Self { entries, is_redundant })
     }
-}
-
-/// The absolute form of `path`, without links in the part that exists. `visit` sees each step
-/// before and after its link is followed.
-pub(crate) fn resolve(
-    disk: &dyn Disk,
-    path: &Path,
-    mut visit: impl FnMut(&Path),
-) -> io::Result<PathBuf> {
-    let mut real = PathBuf::new();
-    for part in std::path::absolute(path)?.components() {
-        if part == Component::ParentDir {
-            real.pop();
-            continue;
-        }
-        real.push(part);
-        visit(&real);
-        real = disk.real_path(&real);
-        visit(&real);
-    }
-    Ok(real)
 }
 
 /// Whether the resolved path `real` is on the same mount as `other`, or would be created there.

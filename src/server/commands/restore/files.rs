@@ -6,7 +6,7 @@ use beachdb_base::access::AccessChange;
 use beachdb_base::backup::MAGIC;
 use beachdb_base::timeline::Choice;
 use beachdb_engine::BulkLoad;
-use beachdb_env::{Clock, Disk, Env, File, IoResult, OpenMode, Random};
+use beachdb_env::{Clock, Env, File, IoResult, OpenMode, Random};
 use beachdb_etcd::{SnapshotFile, Source, StoredChange, is_snapshot};
 use beachdb_node::import_members;
 use beachdb_node::{BackupFile, ImportedState, RestoreError, RestoreOptions, RestorePlan};
@@ -16,11 +16,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The time between two lines of progress.
 const PROGRESS_NS: u64 = 2_000_000_000;
-
-/// Whether `path` is a file, and not a directory.
-pub(crate) fn is_file(disk: &dyn Disk, path: &Path) -> bool {
-    disk.list(path).is_err_and(|error| error.kind() == std::io::ErrorKind::NotADirectory)
-}
 
 /// A file that reports how much of it was read. A restore reads it twice: first to check it.
 struct Reported {

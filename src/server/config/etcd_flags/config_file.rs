@@ -7,7 +7,7 @@
 mod tests;
 
 use super::words::{DEFAULT_NAME, default_dir};
-use crate::config::read_text;
+use crate::config::files::read_text;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::Disk;
 use beachdb_env::os::expand_home;

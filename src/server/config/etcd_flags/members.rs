@@ -16,6 +16,8 @@ use beachdb_etcd::flags::Flags;
 use serde::{Deserialize, Serialize};
 use std::net::ToSocketAddrs;
 
+/// The hidden flag that carries etcd's flags of the membership, as JSON.
+pub(crate) const MEMBER: &str = "member-flags-of-etcd";
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// A member in `--initial-cluster`, with its first URL.

@@ -1,8 +1,7 @@
 //! The settings of `beachd` that result from etcd's flags, and from its defaults.
 
-use super::members::MemberFlags;
+use super::members::{MEMBER, MemberFlags};
 use super::ports;
-use crate::config::MEMBER;
 use crate::config::settings::items;
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_VALUE_BYTES};
 use beachdb_env::os::expand_home;

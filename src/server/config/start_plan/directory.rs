@@ -1,13 +1,15 @@
 //! [`Directory`]: the facts about a data directory on which its start depends.
 
-use crate::commands::etcd_dir::{self, BelongsToEtcd};
-use crate::commands::etcd_import::{Record, restored_members};
-use crate::commands::forced_start;
+use super::import_record::Record;
 use crate::config::{Values, settings};
+use crate::etcd_dir::{self, BelongsToEtcd, restored_members};
 use beachdb_env::Disk;
 use beachdb_etcd::RestoredMembers;
 use beachdb_node::{Home, Identity, IdentityError};
 use beachdb_node::{Seed, stored_identity};
+
+/// The file that records that etcd's `--force-new-cluster` has acted.
+pub(crate) const FORCED_MARK: &str = "FORCED";
 
 /// A file that cannot be read counts as absent here. `Node::open` reports it.
 pub(crate) struct Directory {
@@ -41,7 +43,8 @@ impl Directory {
             of_etcdutl: restored_members(disk, dir, wal_dir.as_deref()),
             imported: Record::read(disk, dir).map(|record| record.map(|record| record.members)),
             has_chosen_seed: disk.exists(&Seed::of(disk, dir).chosen_dir()).unwrap_or(false),
-            has_forced_mark: forced_start::has_mark(disk, dir),
+            // If this is unknown, the flag must not act. The start reports the error later.
+            has_forced_mark: disk.exists(&dir.join(FORCED_MARK)).unwrap_or(true),
         }
     }
 

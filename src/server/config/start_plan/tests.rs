@@ -213,7 +213,7 @@ fn damaged_wal_of_etcdutl_is_named_and_not_imported() {
     for wal in (0..good.len()).map(|len| &good[..len]).chain([&other_address[..]]) {
         let disk = disk_with(&[Etcdutl(&[A, B])]);
         disk.write_file(path, wal);
-        let refusal = crate::etcd_dir::check_start(&disk, &config).unwrap_err().to_string();
+        let refusal = crate::check_start(&disk, &config).unwrap_err().to_string();
         assert!(refusal.starts_with(&format!("{path} is damaged")), "{refusal}");
     }
 }

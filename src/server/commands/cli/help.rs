@@ -46,7 +46,7 @@ For a cluster in a private network, start each node like this, and run init:
   beachctl init 1=10.0.0.1:7401 2=10.0.0.2:7401 3=10.0.0.3:7401";
 
 /// The end of `--help`.
-pub(super) const EXAMPLES: &str = "\
+pub(crate) const EXAMPLES: &str = "\
 Examples:
   beachd                                        a durable single-node database in ./beachd-data
   beachd demo                                   three nodes to watch and to disturb in a browser
@@ -82,8 +82,9 @@ Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
 
 #[cfg(test)]
 mod tests {
-    use super::super::settings::{ALL, DefaultValue};
-    use super::super::{Cli, tests::read};
+    use super::super::Cli;
+    use crate::config::settings::{ALL, DefaultValue};
+    use crate::config::tests::read;
     use clap::CommandFactory;
 
     fn help(flag: &str) -> String {

@@ -7,8 +7,6 @@
 //! etcd finds the guard only after it has created its own empty files beside it. These files do not
 //! count, and the next start of `beachd` moves them aside.
 
-use crate::config::Config;
-use crate::config::start_plan::{Directory, Refusal, StartPlan};
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::{Disk, IoResult, OpenMode};
@@ -20,7 +18,7 @@ use std::path::{Path, PathBuf};
 const MEMBER: &str = "member";
 /// Some tools do not copy an empty directory, so the guard contains this file.
 const KEEPER: &str = "beachdb";
-pub(super) const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
+pub(crate) const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
 /// The records of a restore are much shorter.
 const WAL_BYTES: usize = 1 << 20;
 
@@ -109,7 +107,7 @@ fn create_guard(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
 }
 
 /// Renames `member`, and returns its new path.
-pub(super) fn move_aside(disk: &dyn Disk, dir: &Path) -> IoResult<PathBuf> {
+pub(crate) fn move_aside(disk: &dyn Disk, dir: &Path) -> IoResult<PathBuf> {
     let mut aside = dir.join("member.etcd");
     for number in 2.. {
         if !disk.exists(&aside)? {
@@ -124,7 +122,7 @@ pub(super) fn move_aside(disk: &dyn Disk, dir: &Path) -> IoResult<PathBuf> {
 
 /// The path and the beginning of etcd's log, if that has only its first file. `wal_dir` is etcd's
 /// `--wal-dir`.
-pub(super) fn read_only_wal(
+fn read_only_wal(
     disk: &dyn Disk,
     dir: &Path,
     wal_dir: Option<&Path>,
@@ -145,6 +143,20 @@ pub(super) fn read_only_wal(
     let len = disk.open(&logs[0], OpenMode::Read).ok()?.read_at(0, &mut bytes).ok()?;
     bytes.truncate(len);
     Some((logs.remove(0), bytes))
+}
+
+/// The members in a directory that etcdutl has restored, unless etcd has written to it since.
+pub(crate) fn restored_members(
+    disk: &dyn Disk,
+    dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Option<RestoredMembers> {
+    if !disk.exists(&dir.join("member/snap/db")).ok()? {
+        return None;
+    }
+    // `check` reports a damaged log.
+    let (_, wal) = read_only_wal(disk, dir, wal_dir)?;
+    RestoredMembers::of_wal(&wal).ok()?
 }
 
 /// Whether etcd has created its files beside the guard, and has then exited without any write.
@@ -170,17 +182,6 @@ pub(crate) fn is_parent_of_data(disk: &dyn Disk, dir: &Path) -> bool {
         .iter()
         .flat_map(|entry| [NODE_FILE, MEMBER].map(|name| dir.join(&entry.name).join(name)));
     inner.any(|path| disk.exists(&path).unwrap_or(false))
-}
-
-/// Like [`check`], but it accepts a directory that the start will import. The start reports its
-/// other refusals itself.
-pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd> {
-    let at = config.advertised(&config.addresses());
-    let directory = Directory::read(disk, config.values());
-    match StartPlan::new(config, &at, config.is_for_restore(), directory) {
-        Err(Refusal::OfEtcd(files)) => Err(files),
-        _ => Ok(()),
-    }
 }
 
 /// Refuses a directory with etcd's files, unless a failed start of etcd has left them.
