@@ -38,7 +38,9 @@ def call_grpc(address: str, path: str) -> bytes:
 def list_routes(sources: Path) -> dict[str, set[str]]:
     """Reads the routing tables of a release."""
     pages = next(sources.glob("src/server/**/http/page.rs")).read_text()
-    etcd = (sources / "src/etcd/route.rs").read_text().split("#[cfg(test)]")[0]
+    # Some releases have the table of methods in route.rs.
+    files = [sources / "src/etcd/method.rs", sources / "src/etcd/route.rs"]
+    etcd = "".join(file.read_text().split("#[cfg(test)]")[0] for file in files if file.exists())
     table = etcd.split("\nmethods! {")[1].split("}")[0]
     prefixes = re.findall(r'"(/v3\w*/)"', etcd)
     # The requests of `find_routes` show which port serves each of these.
