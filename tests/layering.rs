@@ -119,10 +119,10 @@ const PATH_METHODS: [&str; 8] = [
     "metadata",
 ];
 
-/// Where a clippy lint of `clippy.toml` may be silenced outside test code: lint, room or file, why
+/// Where a clippy lint of `clippy.toml` may be silenced outside test code: lint, part or file, why
 /// it is right.
 const LINT_EXCEPTIONS: [(&str, &str, &str); 1] =
-    [("disallowed_methods", "env::os", "the room that touches the real world")];
+    [("disallowed_methods", "env::os", "the part that touches the real world")];
 
 #[derive(Debug, PartialEq, Eq)]
 struct Violation {
@@ -416,24 +416,24 @@ impl<'a> Source<'a> {
         if !in_test && HIDING.contains(&hides) && (is_import || path != hides) {
             self.violation(at, format!("`{path}` hides what is used from it; import the item"));
         }
-        for (prefix, rooms, instead, also_tests) in WORLD {
+        for (prefix, parts, instead, also_tests) in WORLD {
             let named = hides == prefix
                 || path.strip_prefix(prefix).is_some_and(|rest| rest.starts_with("::"));
             // A local variable may be called `mio` or `rand`; a crate's name stands before `::` or
             // after `use`.
             let bare = path == prefix && !is_import && !prefix.contains("::");
             let is_checked = named && !bare && (also_tests || !in_test);
-            if is_checked && !rooms.iter().any(|room| self.is_in(room)) {
-                let rooms = rooms.join(", ");
-                self.violation(at, format!("`{path}` outside {rooms}: {instead}"));
+            if is_checked && !parts.iter().any(|part| self.is_in(part)) {
+                let parts = parts.join(", ");
+                self.violation(at, format!("`{path}` outside {parts}: {instead}"));
             }
         }
     }
 
-    /// Whether the file belongs to `room` (`env::os` includes its files).
-    fn is_in(&self, room: &str) -> bool {
-        let room: Vec<&str> = room.split("::").collect();
-        self.module.len() >= room.len() && self.module.iter().zip(room).all(|(own, r)| own == r)
+    /// Whether the file belongs to `part` (`env::os` includes its files).
+    fn is_in(&self, part: &str) -> bool {
+        let part: Vec<&str> = part.split("::").collect();
+        self.module.len() >= part.len() && self.module.iter().zip(part).all(|(own, r)| own == r)
     }
 
     /// `impl Requests`, or `impl Trait for Requests`, outside the type's own file.
@@ -521,7 +521,7 @@ impl<'a> Source<'a> {
         };
         let named =
             at >= 3 && self.is_path_separator(at - 2) && self.word(at - 3) == Some("clippy");
-        let excepted = |(of, room, _): &(&str, &str, &str)| *of == lint && self.is_in(room);
+        let excepted = |(of, part, _): &(&str, &str, &str)| *of == lint && self.is_in(part);
         if named && !in_test && !LINT_EXCEPTIONS.iter().any(excepted) {
             let what = format!("clippy::{lint} is silenced here; only LINT_EXCEPTIONS may do that");
             self.violation(at, what);
@@ -604,7 +604,7 @@ fn only_env_touches_the_outside_world() {
 
 /// Plants `bad` in a file and returns what is said about it.
 fn planted(file: &str, bad: &str) -> Vec<String> {
-    let text = format!("//! A room.\n\nuse std::sync::Arc;\n{bad}\nfn fine(_: Arc<u8>) {{}}\n");
+    let text = format!("//! A part.\n\nuse std::sync::Arc;\n{bad}\nfn fine(_: Arc<u8>) {{}}\n");
     check_text(file, &text, false).into_iter().map(|v| format!("{}: {}", v.line, v.what)).collect()
 }
 

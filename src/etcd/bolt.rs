@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 const PAGE_BYTES: usize = 4_096;
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
-/// The room for one child in a branch. It suits etcd's keys of 17 bytes.
+/// The bytes for one child in a branch. It suits etcd's keys of 17 bytes.
 const CHILD_BYTES: usize = 34;
 /// The children of a full branch.
 const FANOUT: usize = PAGE_BYTES / CHILD_BYTES;

@@ -1,6 +1,6 @@
 //! [`Call`]: a task's handle on its call.
 //!
-//! A task can wait for a message, a reply, room to send, or a later time.
+//! A task can wait for a message, a reply, its turn to send, or a later time.
 //!
 //! A waiting task registers its id for the event, and [`Calls`](crate::Calls) polls the task when
 //! the event occurs. A task may be polled spuriously, so every wait checks its condition.
@@ -561,7 +561,7 @@ impl Call {
     }
 
     /// Waits until the previous response has been sent.
-    pub async fn room(&self) {
+    pub async fn writable(&self) {
         self.wait(|shared, task| {
             let call = shared.call(self.id)?;
             let is_full = call.is_full || call.deferred.is_some();

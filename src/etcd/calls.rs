@@ -119,7 +119,7 @@ impl Calls {
     }
 
     /// Reports that all responses of a call have been sent, so it may produce more.
-    pub fn has_room(&mut self, id: CallId) {
+    pub fn note_sent(&mut self, id: CallId) {
         let Shared { calls, ready, .. } = &mut *self.shared.borrow_mut();
         if let Some(Some(call)) = calls.get_mut(id)
             && std::mem::take(&mut call.is_full)
@@ -222,11 +222,11 @@ impl Calls {
         //    so a run asks for at most one.
         let mut has_asked_for_document = false;
         loop {
-            let has_room = self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_document;
+            let may_send = self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_document;
             let next = shared
                 .unsent_pages
-                .pop_front_if(|_| has_room && self.pages < MAX_PAGES)
-                .or_else(|| shared.unsent.pop_front_if(|_| has_room))
+                .pop_front_if(|_| may_send && self.pages < MAX_PAGES)
+                .or_else(|| shared.unsent.pop_front_if(|_| may_send))
                 .or_else(|| shared.unsent_watches.pop_front());
             let Some(Unsent { task, user, ask, bytes, deadline }) = next else { break };
             shared.held_bytes -= bytes;

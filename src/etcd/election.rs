@@ -273,7 +273,7 @@ pub(crate) async fn observe(call: &Call) -> Result<(), Status> {
     let mut at = 0;
     let mut sent = (0, 0);
     loop {
-        call.room().await;
+        call.writable().await;
         let step = async {
             let found = leader_at(call, &name, at).await?;
             if let Some(kv) =

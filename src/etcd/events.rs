@@ -301,10 +301,10 @@ fn send_whole(call: &Call, head: WatchResponse, events: Vec<Event>) {
 /// Divides events into fragments. With `is_last`, the final one completes the response.
 fn fragments(head: &WatchResponse, events: Vec<Event>, is_last: bool) -> Vec<WatchResponse> {
     let fragment = |events| WatchResponse { fragment: true, events, ..head.clone() };
-    let room = FRAGMENT_BYTES - fragment(Vec::new()).encoded_len() as u64;
+    let most_bytes = FRAGMENT_BYTES - fragment(Vec::new()).encoded_len() as u64;
 
     // A fragment stays below the limit.
-    let (full, last) = split_list(events, room - 1);
+    let (full, last) = split_list(events, most_bytes - 1);
     let mut all = Vec::from_iter(full.into_iter().map(fragment));
     if is_last || !last.is_empty() {
         all.push(WatchResponse { fragment: !is_last, ..fragment(last) });
@@ -378,7 +378,7 @@ impl EventPages {
                 sender.send(call.codec.encode(&fragment, true));
                 call.count_message();
             }
-            sender.room().await;
+            sender.writable().await;
         }
         sender.finish();
         Ok(())

@@ -53,7 +53,7 @@ pub(crate) async fn watch(call: &Call) -> Result<(), Status> {
         let status = status(call, fixed).await;
         if sent.replace(status) != Some(status) {
             call.send(&HealthCheckResponse { status });
-            call.room().await;
+            call.writable().await;
         }
         call.sleep().await;
     }

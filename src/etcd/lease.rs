@@ -65,7 +65,7 @@ pub(crate) async fn keep_alive(call: &Call) -> Result<(), Status> {
         }
         let reply = leases(call, Ask::Renew(ids)).await?;
         reply.leases.iter().for_each(|lease| call.send(&response(call, &reply, lease)));
-        call.room().await;
+        call.writable().await;
     }
     Ok(())
 }

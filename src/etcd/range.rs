@@ -385,7 +385,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
             last = kvs;
         } else if !kvs.is_empty() {
             send(kvs, RangeResponse::default());
-            call.room().await;
+            call.writable().await;
         }
     }
 

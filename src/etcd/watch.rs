@@ -13,7 +13,7 @@
 //! - Every event before the cursor has been sent. A response never splits a revision.
 //! - A response without events never overtakes an event, and its revision is never older than that
 //!   of a sent event. A client resumes after this revision.
-//! - If the node has no room for a watch, it cancels only that watch. The other watches of the
+//! - If the node is at its limit of watches, it cancels only that watch. The other watches of the
 //!   stream continue.
 //! - `created` responses are in the order of their requests.
 
@@ -114,7 +114,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
         } else if request.progress_request.is_some() {
             stream.borrow_mut().request_progress(call);
         }
-        call.room().await;
+        call.writable().await;
         // A request may wake every watch, so a burst of them must not be served in one turn.
         call.take_turns().await;
     }
@@ -399,7 +399,7 @@ impl Watch {
 
     /// Asks the node once, and sends the resulting events.
     async fn step(&mut self, may_wait: bool) -> Result<(), Status> {
-        self.call.room().await;
+        self.call.writable().await;
         self.pending.set(0);
         let is_urgent = self.pause_for_progress().await;
         let wait_ms = match () {

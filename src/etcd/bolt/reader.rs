@@ -13,7 +13,7 @@ use super::{
 const META_BYTES: usize = 56;
 /// A bucket's value begins with its root page and a counter.
 const BUCKET_BYTES: usize = 16;
-/// A page with its overflow pages. It has room for several of the largest values.
+/// A page with its overflow pages. It can hold several of the largest values.
 const MAX_NODE_BYTES: u64 = 64 << 20;
 const MAX_DEPTH: usize = 32;
 

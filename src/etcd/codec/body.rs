@@ -225,7 +225,7 @@ impl<P: Pages> PagedList<P> {
                     sender.send(text.into());
                 }
             }
-            sender.room().await;
+            sender.writable().await;
         }
         if self.bytes == 0 { Ok(()) } else { Err(Status::reads_differ()) }
     }
@@ -240,7 +240,7 @@ pub(crate) struct Sender {
 impl Sender {
     /// Waits until no other task has this right.
     pub async fn new(call: &Call) -> Self {
-        call.room().await;
+        call.writable().await;
         let shared = &mut *call.shared();
         let id = shared.tasks[shared.running].call;
         shared.call(id).into_iter().for_each(|state| state.deferred = Some(Vec::new()));
@@ -265,8 +265,8 @@ impl Sender {
     }
 
     /// Waits until the client has taken them.
-    pub async fn room(&self) {
-        let has_room = |shared: &mut Shared, task| {
+    pub async fn writable(&self) {
+        let is_writable = |shared: &mut Shared, task| {
             let state = shared.call(self.id)?;
             if !state.is_full {
                 return Some(());
@@ -274,7 +274,7 @@ impl Sender {
             state.writers.push(task);
             None
         };
-        self.call.wait(has_room).await;
+        self.call.wait(is_writable).await;
     }
 
     /// Lets the other tasks send again.

@@ -52,7 +52,7 @@ impl<'a> Download<'a> {
             self.hash.update(&blob);
             self.sent_bytes += blob.len() as u64;
             self.respond(blob);
-            self.call.room().await;
+            self.call.writable().await;
         }
     }
 

@@ -21,7 +21,7 @@ use std::ops::RangeInclusive;
 const MAGIC: (usize, [u8; 4]) = (16, crate::bolt::MAGIC.to_le_bytes());
 /// The length of every database is a multiple of this.
 const SECTOR_BYTES: u64 = 512;
-/// There must be room for the jump after a restore, and for later revisions.
+/// The jump after a restore, and later revisions, must still fit.
 const MAX_REVISION: u64 = MAX_STORED_SEQ / 2;
 /// An error shows this many bytes of a key.
 const SHOWN_KEY_BYTES: usize = 100;

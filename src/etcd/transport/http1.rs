@@ -66,8 +66,8 @@ pub(super) struct Http1 {
     is_last: bool,
     /// `input` has been searched, and more bytes or the end of a response are needed.
     is_stuck: bool,
-    /// The call waits until the output has room.
-    waits_for_room: bool,
+    /// The call waits until the output is below its limit.
+    waits_to_write: bool,
     /// The frames of the last call, after a handshake.
     websocket: Option<WebSocket>,
 }
@@ -202,8 +202,8 @@ impl Transport for Http1 {
     }
 
     fn receive(&mut self, now: Nanos, calls: &mut Calls, node: &dyn NodePort) {
-        if std::mem::take(&mut self.waits_for_room) {
-            calls.has_room(self.call);
+        if std::mem::take(&mut self.waits_to_write) {
+            calls.note_sent(self.call);
         }
         while !self.is_stuck && !self.is_finished() {
             match self.step(now, calls, node) {
@@ -236,13 +236,13 @@ impl Transport for Http1 {
                     _ if self.websocket.is_some() && self.writing == Writing::Done => {}
                     _ if let Some(websocket) = &mut self.websocket => {
                         if !websocket.send(&next, out) {
-                            self.waits_for_room = true;
+                            self.waits_to_write = true;
                             continue;
                         }
                     }
                     crate::Output::Message(bytes) => {
                         self.chunk(&bytes.joined(), out);
-                        self.waits_for_room = true;
+                        self.waits_to_write = true;
                         continue;
                     }
                     crate::Output::End(_) => self.chunk(&[], out),
@@ -253,11 +253,11 @@ impl Transport for Http1 {
                 calls.close(self.call);
                 self.writing = Writing::Done;
                 self.is_stuck = false;
-                self.waits_for_room = false;
+                self.waits_to_write = false;
             }
         });
-        if output.len() < CONNECTION_OUTPUT_SOFT_BYTES && std::mem::take(&mut self.waits_for_room) {
-            calls.has_room(self.call);
+        if output.len() < CONNECTION_OUTPUT_SOFT_BYTES && std::mem::take(&mut self.waits_to_write) {
+            calls.note_sent(self.call);
         }
     }
 
@@ -266,7 +266,7 @@ impl Transport for Http1 {
     }
 
     fn is_runnable(&self) -> bool {
-        !self.is_finished() && (!self.is_stuck || self.waits_for_room)
+        !self.is_finished() && (!self.is_stuck || self.waits_to_write)
     }
 
     fn wants_bytes(&self) -> bool {

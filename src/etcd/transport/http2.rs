@@ -319,14 +319,14 @@ impl Stream {
         let cx = &mut Context::from_waker(&self.waker);
         while let (Some(body), Some(bytes)) = (&mut self.body, self.blocked.front_mut()) {
             body.reserve_capacity(bytes.remaining());
-            let room = match body.capacity() {
+            let window = match body.capacity() {
                 0 => match body.poll_capacity(cx) {
                     Poll::Pending => break,
-                    Poll::Ready(room) => room.ok_or(Reason::CANCEL)??,
+                    Poll::Ready(window) => window.ok_or(Reason::CANCEL)??,
                 },
-                room => room,
+                window => window,
             };
-            let part = bytes.split_to(room);
+            let part = bytes.split_to(window);
             self.written += part.remaining() as u64;
             self.blocked.pop_front_if(|rest| !rest.has_remaining());
             body.send_data(part, false)?;
@@ -396,8 +396,8 @@ impl Http2 {
     fn poll(&mut self) {
         self.has_fresh_input = false;
         self.buffers.borrow_mut().is_full = false;
-        let has_room = self.accepted_bytes <= MAX_ACCEPTED_BYTES;
-        self.buffers.borrow_mut().ration = if has_room { RATION_BYTES } else { 0 };
+        let may_read = self.accepted_bytes <= MAX_ACCEPTED_BYTES;
+        self.buffers.borrow_mut().ration = if may_read { RATION_BYTES } else { 0 };
         self.woken.connection.store(false, Ordering::Relaxed);
         let cx = &mut Context::from_waker(&self.waker);
         loop {
@@ -493,7 +493,7 @@ impl Http2 {
         let result = first(stream, calls).and_then(|()| stream.write());
         self.has_progress |= was_blocked && stream.written > written;
         match result {
-            Ok(false) if stream.blocked.is_empty() => calls.has_room(id),
+            Ok(false) if stream.blocked.is_empty() => calls.note_sent(id),
             Ok(false) => {}
             // It is complete, or the client has cancelled it.
             Ok(true) | Err(_) => {

@@ -77,10 +77,10 @@ impl SendBuffer {
     pub fn extend(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             self.append(|tail| {
-                let room = CHUNK_BYTES - tail.len();
-                let (part, rest) = bytes.split_at(room.min(bytes.len()));
+                let capacity = CHUNK_BYTES - tail.len();
+                let (part, rest) = bytes.split_at(capacity.min(bytes.len()));
                 if tail.len() + part.len() > KEEP_BYTES {
-                    tail.reserve_exact(room);
+                    tail.reserve_exact(capacity);
                 }
                 tail.extend_from_slice(part);
                 bytes = rest;
@@ -179,21 +179,21 @@ mod tests {
         }
     }
 
-    /// Takes `each` bytes a call and would block after `room` bytes.
+    /// Takes `each` bytes a call and would block after `capacity` bytes.
     struct Narrow {
         each: usize,
-        room: usize,
+        capacity: usize,
         got: Vec<u8>,
     }
 
     impl Write for Narrow {
         fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-            if self.room == 0 {
+            if self.capacity == 0 {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            let n = data.len().min(self.each).min(self.room);
+            let n = data.len().min(self.each).min(self.capacity);
             self.got.extend_from_slice(&data[..n]);
-            self.room -= n;
+            self.capacity -= n;
             Ok(n)
         }
         fn flush(&mut self) -> io::Result<()> {
@@ -206,17 +206,17 @@ mod tests {
         for each in [1_000, 65_536, 100_001, 1 << 20] {
             let mut output = SendBuffer::default();
             let mut expected = Vec::new();
-            let mut to = Narrow { each, room: 0, got: Vec::new() };
+            let mut to = Narrow { each, capacity: 0, got: Vec::new() };
             for round in 0..40_u32 {
                 let reply: Vec<u8> = (0..round * 997).map(|i| (i ^ round) as u8).collect();
                 output.append(|out| out.extend_from_slice(&reply));
                 expected.extend_from_slice(&reply);
-                to.room = 7_001;
+                to.capacity = 7_001;
                 let all = output.write_to(&mut to).unwrap();
                 assert_eq!(all, output.is_empty());
                 assert_eq!(expected.len(), to.got.len() + output.len());
             }
-            to.room = usize::MAX;
+            to.capacity = usize::MAX;
             assert!(output.write_to(&mut to).unwrap());
             assert!(to.got == expected, "each {each}");
         }
@@ -241,7 +241,7 @@ mod tests {
         let mut output = SendBuffer::default();
         output.append(|out| out.resize(1 << 20, 7));
         output
-            .write_to(&mut Narrow { each: 1 << 20, room: (1 << 20) - 1, got: Vec::new() })
+            .write_to(&mut Narrow { each: 1 << 20, capacity: (1 << 20) - 1, got: Vec::new() })
             .unwrap();
         assert_eq!((output.len(), output.held_bytes()), (1, 1 << 20));
         output.write_to(&mut io::sink()).unwrap();

@@ -95,15 +95,15 @@ impl ShortReads {
         self.note_read(from, readable, read, to.len())
     }
 
-    /// The same for a read that is done, into a buffer of `room` bytes.
+    /// The same for a read that is done, into a buffer of `capacity` bytes.
     fn note_read(
         &mut self,
         from: &Transport,
         readable: &mut bool,
         read: io::Result<usize>,
-        room: usize,
+        capacity: usize,
     ) -> io::Result<Option<usize>> {
-        let read = from.note_read(readable, self.closed || self.urgent, read, room);
+        let read = from.note_read(readable, self.closed || self.urgent, read, capacity);
         self.urgent &= *readable;
         read
     }
@@ -208,12 +208,16 @@ impl Client {
         self.note_read(read, scratch.len())
     }
 
-    /// The same for a read that is done, into a buffer of `room` bytes.
-    pub fn note_read(&mut self, read: io::Result<usize>, room: usize) -> io::Result<Option<usize>> {
+    /// The same for a read that is done, into a buffer of `capacity` bytes.
+    pub fn note_read(
+        &mut self,
+        read: io::Result<usize>,
+        capacity: usize,
+    ) -> io::Result<Option<usize>> {
         if let Ok(bytes) = read {
             self.read_sizes.note(bytes);
         }
-        self.short_reads.note_read(&self.socket, &mut self.readable, read, room)
+        self.short_reads.note_read(&self.socket, &mut self.readable, read, capacity)
     }
 
     /// The socket, if its turn begins with a read that a batch can do.

@@ -55,7 +55,7 @@ pub(crate) const MAX_LOGIN_FRAME_BYTES: usize = 4 << 10;
 /// An incomplete frame of at least this size may be skipped when input memory is short.
 const SKIP_FROM_BYTES: usize = 64 << 10;
 /// The entries in the result of a transaction with changes may have this many bytes even if the
-/// output has no room for them.
+/// output is full.
 const LARGE_RESULT_BYTES: usize = 4 << 10;
 
 /// The timeouts of a connection, in nanoseconds.
@@ -243,15 +243,15 @@ impl Connection {
         self.advance(now, host);
     }
 
-    /// Returns the error that replaces `response` if the output has no room for it. `has_room` is
+    /// Returns the error that replaces `response` if it does not fit in the output. `fits` is
     /// false if all connections together hold too much output.
     ///
-    /// Small replies may have widened the window beyond the room for large ones. A read then gets
-    /// `BUSY`, and the output has room again by the time the client sees this error. A transaction
+    /// Small replies may have widened the window beyond what large ones allow. A read then gets
+    /// `BUSY`, and the output has drained by the time the client sees this error. A transaction
     /// with changes keeps a small result. A large result becomes an error with the effect
     /// *applied*.
-    pub fn refusal(&self, response: &Response, has_room: bool) -> Option<Response> {
-        if has_room && self.output.len() <= self.most_output_bytes {
+    pub fn refusal(&self, response: &Response, fits: bool) -> Option<Response> {
+        if fits && self.output.len() <= self.most_output_bytes {
             return None;
         }
         let is_read = match response {

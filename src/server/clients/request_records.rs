@@ -1,8 +1,8 @@
 //! [`RequestRecords`]: one [`RequestRecord`] of each answered request, and what is kept of it.
 //!
 //! ```text
-//!  request ─▶ node ─▶ reply ─▶ answered ─▶ SendBuffer::follow ─▶ last byte sent ─▶ finished
-//!                               │                                               │
+//!  request ─▶ node ─▶ reply ─▶ answered ─▶ FollowedReplies ─▶ last byte sent ─▶ finished
+//!                               │                                            │
 //!                   kept for MONITOR, until             kept for TRACE, if the request is
 //!                   the next one takes it               slow or has the flag EXPLAIN
 //! ```

@@ -92,10 +92,10 @@ impl<'a> Budget<'a> {
         if let Some(line) = self.descriptor_warning(descriptors) {
             log::warn!("{line}");
         }
-        self.connection_room(descriptors).min(self.config.get(&settings::MAX_CONNECTIONS))
+        self.most_connections(descriptors).min(self.config.get(&settings::MAX_CONNECTIONS))
     }
 
-    fn connection_room(self, descriptors: u64) -> usize {
+    fn most_connections(self, descriptors: u64) -> usize {
         let descriptors = descriptors / self.regions;
         let reserved = RESERVED_DESCRIPTORS.min(descriptors / 4);
         usize::try_from(descriptors - reserved).unwrap_or(usize::MAX).max(1)
@@ -104,11 +104,11 @@ impl<'a> Budget<'a> {
     /// The warning for an open-file limit that does not allow all connections.
     pub fn descriptor_warning(self, descriptors: u64) -> Option<String> {
         let wanted = self.config.get(&settings::MAX_CONNECTIONS);
-        let (room, files) = (self.connection_room(descriptors), descriptors / self.regions);
-        (room < wanted).then(|| {
+        let (most, files) = (self.most_connections(descriptors), descriptors / self.regions);
+        (most < wanted).then(|| {
             format!(
                 "start: the limit of open files is too low for --max-connections, raise `ulimit -n` or lower --max-connections \
-                 files={files} room_for={room} wanted={wanted}"
+                 files={files} room_for={most} wanted={wanted}"
             )
         })
     }
@@ -122,7 +122,7 @@ impl<'a> Budget<'a> {
     }
 
     /// Why the process cannot take one more region.
-    pub fn no_room(self) -> Option<String> {
+    pub fn shortage(self) -> Option<String> {
         let regions = self.regions + 1;
         if regions > MAX_HOSTED_REGIONS as u64 {
             return Some(format!(

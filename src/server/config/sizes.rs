@@ -6,7 +6,7 @@
 //! Invariants:
 //! - From [`LEAST_MEMORY`] on, the derived sizes [fit](Sizes::memory_bytes) in the memory together.
 //!   That includes the files, if the volume is in memory.
-//! - The reserve has room for a segment, a flush, and the rewrite of an sstable.
+//! - The reserve holds a segment, a flush, and the rewrite of an sstable.
 //! - No size affects what the apply step decides, so the members of a cluster may differ.
 
 use beachdb_base::limits::{
@@ -92,7 +92,7 @@ pub(crate) struct Sizes {
     pub held_log: u64,
     /// The writes that wait for their commit.
     pub uncommitted: u64,
-    /// The most that the files may take, if the memory has less room than the volume.
+    /// The most that the files may take, if the memory is smaller than the volume.
     pub capacity: Option<u64>,
     /// The data is removed with the node, so it needs no reserve for a restart.
     pub is_temporary: bool,
@@ -162,7 +162,7 @@ impl Sizes {
     }
 
     /// The free space that a restart may need, for regions with this `segment` and `memtable`. Each
-    /// needs room for a memtable, and for either a segment or the largest group and its sstable.
+    /// needs space for a memtable, and for either a segment or the largest group and its sstable.
     /// A quarter of a small volume is enough, because the leader refuses a large write that does
     /// not fit.
     pub fn reserve(&self, regions: u64, segment: u64, memtable: u64) -> u64 {

@@ -172,8 +172,8 @@ impl StartPlan {
     }
 }
 
-/// Like [`check`](crate::etcd_dir::check), but it accepts a directory that the start will import. The start reports its
-/// other refusals itself.
+/// Like [`check`](crate::etcd_dir::check), but it accepts a directory that the start will import.
+/// The start reports its other refusals itself.
 pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd> {
     let at = config.advertised(&config.addresses());
     let directory = Directory::read(disk, config.values());

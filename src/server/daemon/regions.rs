@@ -161,7 +161,7 @@ impl Regions {
         table.threads.len() + usize::from(table.has_first)
     }
 
-    /// The regions of the process. The caller knows whether there is room for another one.
+    /// The regions of the process. The caller knows whether another one fits.
     pub fn neighbors(&self) -> Neighbors {
         let table = self.table();
         let first = table.records.get(&None).map(|first| first.id);

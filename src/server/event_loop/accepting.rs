@@ -1,5 +1,5 @@
 //! [`Acceptor`]: accepts a bounded number of clients in each turn. Above the connection limit, an
-//! idle connection is closed to make room, or else the new client receives an error.
+//! idle connection is evicted, or else the new client receives an error.
 //!
 //! - At the connection limit, the connection that has been silent the longest is closed. It must
 //!   have been silent for [`IDLE`], or for [`LONG_HANDSHAKE`] during a handshake. Clients that have
@@ -36,7 +36,7 @@ const ACCEPTS_PER_TURN: usize = 256;
 const MAX_REFUSED: usize = 64;
 /// The most that the kernel usually queues for a connection before it is accepted.
 const EARLY_BYTES: usize = 256 << 10;
-/// A connection that is silent for this long may be closed to make room.
+/// A connection that is silent for this long may be evicted.
 const IDLE: u64 = 10_000_000_000;
 /// The same limit during a handshake, which takes a few round trips.
 const LONG_HANDSHAKE: u64 = 1_000_000_000;
@@ -56,7 +56,7 @@ struct Full {
     most: usize,
 }
 
-/// A connection that may make room.
+/// A connection that may be evicted.
 struct Silent {
     needs_login: bool,
     since: Nanos,
@@ -73,9 +73,9 @@ pub(super) struct Acceptor {
     /// The last attempt failed.
     is_failing: bool,
     created_at: Nanos,
-    /// The connections that may make room. They are listed at most once a turn, at a limit.
+    /// The connections that may be evicted. They are listed at most once a turn, at a limit.
     silent: Option<Vec<Silent>>,
-    /// No connection may make room for a new one before this time.
+    /// No connection may be evicted before this time.
     nobody_silent_until: Nanos,
 }
 
@@ -123,7 +123,7 @@ impl Acceptor {
                     cx.memory_gauge.note_growth(EARLY_BYTES);
                     let address = accepted.from.ip();
                     let full = reached_limit(cx, clients).filter(|full| {
-                        !handshakes.make_room_for(cx, clients, address, full.limit)
+                        !handshakes.evict_for(cx, clients, address, full.limit)
                             && !self.finds_place(cx, clients, *full)
                     });
                     Self::open(cx, clients, accepted, full, is_draining);
@@ -222,7 +222,7 @@ impl Acceptor {
             return false;
         }
 
-        if self.make_room(cx, clients, full.limit) || take_from_heavy_user(cx, clients, full) {
+        if self.evict_silent(cx, clients, full.limit) || take_from_heavy_user(cx, clients, full) {
             return true;
         }
         self.nobody_silent_until = now.plus(LOOK_AGAIN);
@@ -230,7 +230,7 @@ impl Acceptor {
     }
 
     /// Closes the longest-silent connection. Returns false if there is none.
-    fn make_room(&mut self, cx: &mut Context, clients: &mut Clients, limit: Limit) -> bool {
+    fn evict_silent(&mut self, cx: &mut Context, clients: &mut Clients, limit: Limit) -> bool {
         let silent = self.silent.get_or_insert_with(|| list_silent(cx, clients));
         let Some(Silent { is_handshaking, key, .. }) = silent.pop() else { return false };
 
@@ -282,7 +282,7 @@ fn take_from_heavy_user(cx: &mut Context, clients: &mut Clients, full: Full) -> 
     true
 }
 
-/// The connections that may be closed to make room. The best candidate is last.
+/// The connections that may be evicted. The best candidate is last.
 fn list_silent(cx: &Context, clients: &Clients) -> Vec<Silent> {
     let silent = clients.iter().filter_map(|(key, client)| {
         let silent_since = client.silent_since()?;
@@ -310,7 +310,7 @@ fn evict_idle(cx: &mut Context, clients: &mut Clients, key: ClientKey) {
     cx.step(cx.now, Event::ConnectionClosed { conn: key.number() });
 }
 
-/// Replies to a connection above the limit that there is no room. The client has sent nothing
+/// Refuses a connection above the limit. The client has sent nothing
 /// yet, so its protocol is unknown: a frame whose message is plain text serves both kinds of
 /// clients.
 fn refuse_new(cx: &Context, clients: &mut Clients, key: ClientKey, Full { limit, most }: Full) {

@@ -97,8 +97,8 @@ fn exceeds(cx: &mut Context, clients: &mut Clients, eighths: u64, shares: usize)
         && (lacking_bytes == 0 || clients.queued_bytes(cx.now) >= lacking_bytes)
 }
 
-/// Closes some connections before the kernel would kill the process. They were accepted while there
-/// was room, but their buffers, their queues, or the caches have grown since.
+/// Closes some connections before the kernel would kill the process. They were accepted while
+/// memory was free, but their buffers, their queues, or the caches have grown since.
 fn limit_memory(cx: &mut Context, clients: &mut Clients) {
     // The reads of this turn may have emptied the queues.
     clients.forget_queues();

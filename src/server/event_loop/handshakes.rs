@@ -60,7 +60,7 @@ impl Handshakes {
     /// Closes the newest connection in the longest queue, unless the queue of `address` would then
     /// be longer. So the crowd of one address cannot hold all connections. Returns whether this has
     /// freed a place under `limit`.
-    pub fn make_room_for(
+    pub fn evict_for(
         &mut self,
         cx: &mut Context,
         clients: &mut Clients,
@@ -99,8 +99,8 @@ impl Handshakes {
         if self.queues.is_empty() {
             return None;
         }
-        let has_room = !cx.settings.tls.is_full() || self.stalled(cx.now, clients).is_some();
-        Some(if has_room { cx.now } else { cx.now.plus(LOOK_AGAIN) })
+        let can_admit = !cx.settings.tls.is_full() || self.stalled(cx.now, clients).is_some();
+        Some(if can_admit { cx.now } else { cx.now.plus(LOOK_AGAIN) })
     }
 
     /// Makes the next connections ready for a step of their handshakes.

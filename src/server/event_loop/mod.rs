@@ -700,8 +700,8 @@ impl EventLoop {
         let address = client.caller.address;
         match &reply {
             Reply::Done(response) => {
-                let has_room = reply_limits::has_room(&self.cx, &self.clients, client, response);
-                if let Some(refusal) = client.connection.refusal(response, has_room) {
+                let fits = reply_limits::fits(&self.cx, &self.clients, client, response);
+                if let Some(refusal) = client.connection.refusal(response, fits) {
                     self.cx.service.read_refused(opcode);
                     reply = refusal.into();
                     if self.cx.hit(Limit::ReplyMemory, address) {

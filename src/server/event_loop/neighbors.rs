@@ -51,7 +51,7 @@ impl RegionHandle {
         }
 
         let count = self.regions.count();
-        let no_room = Budget::new(reloader.config(), count).no_room();
+        let no_room = Budget::new(reloader.config(), count).shortage();
         cx.service.node_mut().set_neighbors(Neighbors { no_room, ..self.regions.neighbors() });
 
         Ok(std::mem::replace(&mut self.count, count) != count)

@@ -29,7 +29,7 @@ pub(super) fn report(cx: &mut Context, clients: &Clients) {
 
 /// Whether a result fits. A small one always does if its client has read the earlier ones.
 #[inline]
-pub(super) fn has_room(cx: &Context, clients: &Clients, to: &Client, response: &Response) -> bool {
+pub(super) fn fits(cx: &Context, clients: &Clients, to: &Client, response: &Response) -> bool {
     let limit = cx.limits.memory.output_bytes;
     let bytes = found_bytes(response);
     let fits = if bytes < SMALL_READ_BYTES {

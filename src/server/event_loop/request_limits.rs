@@ -54,7 +54,7 @@ impl RequestLimits {
         self.input_rate.turn(now, clients.input_bytes() > 0);
     }
 
-    /// Refuses incomplete requests until there is room for the others.
+    /// Refuses incomplete requests until the others fit.
     pub fn limit_input(&mut self, cx: &mut Context, clients: &mut Clients) {
         if !beachdb_base::planted!(InputIsUnbounded) {
             self.limit_all_input(cx, clients);

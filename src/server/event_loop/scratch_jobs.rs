@@ -1,7 +1,7 @@
 //! Runs the work of etcd's calls on their temporary files.
 //!
 //! Invariant: such a file never makes the node full. It leaves twice the reserve free, so that
-//! writes have room while it exists.
+//! writes have space while it exists.
 
 use super::context::Context;
 use super::jobs::{self, JobResult};

@@ -40,7 +40,7 @@ pub trait Service {
         self.node().next_wakeup()
     }
 
-    /// The result of this read is not sent, because the output has no room for it: its client
+    /// The result of this read is not sent, because the output is full: its client
     /// receives `BUSY`.
     fn read_refused(&mut self, opcode: Opcode) {
         self.node_mut().read_refused(opcode);

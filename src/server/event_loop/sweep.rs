@@ -43,8 +43,8 @@ pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: Clien
     }
     match client.connection.check_time(cx.now, timeouts) {
         TimeCheck::InTime if client.connection.can_resume() => clients.requeue(cx, key),
-        // A socket reports room only after much of its buffer is free. A write shows the progress
-        // of a slow reader sooner.
+        // A socket becomes writable only after much of its buffer is free. A write shows the
+        // progress of a slow reader sooner.
         TimeCheck::InTime if !client.connection.output().is_empty() => clients.mark_dirty(key),
         TimeCheck::InTime => {}
         TimeCheck::NotReading => clients.close_slow_reader(cx, key),

@@ -218,7 +218,7 @@ impl Transport {
         self.socket.shutdown().map(|()| true)
     }
 
-    /// Interprets the result of a read into `room` bytes. Sets `readable` to whether more may
+    /// Interprets the result of a read into `capacity` bytes. Sets `readable` to whether more may
     /// follow without another edge. `read_closed` is true if the other side has closed its sending
     /// side. Returns `None` if no bytes are available now.
     pub fn note_read(
@@ -226,7 +226,7 @@ impl Transport {
         readable: &mut bool,
         read_closed: bool,
         read: io::Result<usize>,
-        room: usize,
+        capacity: usize,
     ) -> io::Result<Option<usize>> {
         match read {
             Ok(n) => {
@@ -234,7 +234,7 @@ impl Transport {
                 // end of the stream brings no further edge, though. TLS knows whether it has
                 // buffered bytes.
                 let more = match &self.tls {
-                    None => n == room && !beachdb_base::planted!(FullReadEmptiesSocket),
+                    None => n == capacity && !beachdb_base::planted!(FullReadEmptiesSocket),
                     Some(tls) => tls.may_have_more(),
                 };
                 *readable = n > 0 && (more || read_closed);

@@ -39,7 +39,7 @@ const WINDOW_NS: u64 = 10_000_000_000;
 /// are written, for at most [`PATIENCE`]. After that it is dropped, as are all further lines until
 /// half of them are written.
 const WAITING_LINES: usize = 1_024;
-/// The longest time that a line waits for room in the buffer.
+/// The longest time that a line waits for space in the buffer.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// The longest time that the end of the process waits for the last lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(2);
@@ -210,7 +210,7 @@ impl Log for Logging {
 struct Lines {
     jobs: Arc<dyn Jobs>,
     clock: Arc<dyn Clock>,
-    /// A wait for room has timed out, and more than half of the lines are still waiting.
+    /// A wait for space has timed out, and more than half of the lines are still waiting.
     is_stuck: bool,
     lost: Arc<AtomicU64>,
     outputs: Arc<Outputs>,
@@ -241,8 +241,8 @@ impl Lines {
         true
     }
 
-    /// Returns the number of dropped lines and resets it. Returns 0 while the buffer has no room to
-    /// report them.
+    /// Returns the number of dropped lines and resets it. Returns 0 while the buffer has no space
+    /// to report them.
     fn take_lost(&self) -> u64 {
         let may_report =
             self.lost.load(Ordering::Relaxed) > 0 && self.waiting() <= WAITING_LINES / 2;

@@ -33,7 +33,7 @@ pub struct Parser<'a> {
 impl<'a> Parser<'a> {
     pub fn new(text: &'a str) -> Self {
         let raw = Box::into_raw(Box::<sys::yaml_parser_t>::new_uninit()).cast();
-        // SAFETY: `raw` has room for a parser, and the text outlives it.
+        // SAFETY: `raw` can hold a parser, and the text outlives it.
         unsafe {
             assert!(sys::yaml_parser_initialize(raw).ok, "it only allocates memory");
             sys::yaml_parser_set_input_string(raw, text.as_ptr(), text.len() as u64);
@@ -49,7 +49,7 @@ impl<'a> Parser<'a> {
     pub fn next_event(&mut self) -> Result<(Event, Option<String>), String> {
         loop {
             let mut event = MaybeUninit::uninit();
-            // SAFETY: the parser is initialized, and `event` has room for the result.
+            // SAFETY: the parser is initialized, and `event` can hold the result.
             if !unsafe { sys::yaml_parser_parse(self.raw, event.as_mut_ptr()) }.ok {
                 return Err(self.problem());
             }

@@ -289,7 +289,7 @@ fn requests_in_flight_are_bounded_in_bytes_too() {
     }
     assert_eq!(id, 4, "the one that reaches 16 MiB is the last");
     pong(&mut c, 1);
-    assert!(c.can_resume() || c.wants_bytes(), "an answer makes room");
+    assert!(c.can_resume() || c.wants_bytes(), "an answer frees a place");
 }
 
 #[test]
@@ -654,7 +654,7 @@ fn no_long_line_is_collected_of_who_has_not_logged_in() {
 }
 
 #[test]
-fn half_a_line_that_others_need_the_room_of_ends_its_connection() {
+fn half_a_line_whose_memory_others_need_ends_its_connection() {
     let (mut c, mut host) = connect(true);
     assert!(!c.refuse_partial(NOW), "there is none");
     c.feed(NOW, b"PUT tide hi", &mut host);
@@ -720,7 +720,7 @@ fn a_refusal_of_a_server_that_stops_is_followed_by_the_goodbye_when_the_others_a
 }
 
 #[test]
-fn txn_result_without_room_is_replaced_by_its_effect() {
+fn txn_result_that_does_not_fit_is_replaced_by_its_effect() {
     use beachdb_base::txn::{Entry, OpResult, TxnResult};
     let c = Connection::new(NOW, false);
     let seq = SequenceNumber(1);

@@ -81,7 +81,7 @@ fn short_memory_refuses_only_connections_beyond_their_share() {
     assert_eq!(hear(&mut second), Some((1, 0)));
     assert_eq!(hear(&mut add(&mut loop_, &clock, Request::Ping)), REFUSED);
 
-    // An idle client makes room.
+    // An idle client is evicted.
     clock.advance(10_000_000_000);
     let mut third = add(&mut loop_, &clock, Request::Ping);
     assert_eq!(hear(&mut third), Some((1, 0)));

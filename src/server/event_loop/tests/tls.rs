@@ -162,7 +162,7 @@ fn a_silent_client_stays_and_one_that_does_not_take_what_tls_holds_for_it_goes()
     let begin = Instant::now();
     while turning.it.clients.get(key).is_some() {
         assert!(begin.elapsed() < Duration::from_secs(10), "the deaf one stays");
-        // The socket gains room until the kernel has also filled the client's buffer.
+        // The socket takes more bytes until the kernel has also filled the client's buffer.
         let socket = &mut turning.it.clients[key].socket;
         while !socket.is_unsent() {
             // As replies are written: TLS has taken them, and the connection's output is empty.
@@ -201,7 +201,7 @@ fn handshake_waits_for_a_place_and_a_silent_client_takes_none() {
 
 /// Guarantee: T3
 #[test]
-fn only_a_stalled_handshake_makes_room() {
+fn only_a_stalled_handshake_is_evicted() {
     let mut turning = Turning::new(PATIENT);
     let _others = turning.take_places(MAX_TLS_HANDSHAKES - 1);
     let begin = Instant::now();
@@ -275,7 +275,7 @@ fn waiting_crowd_of_one_address_keeps_no_other_one_out() {
     turning.until("a queue", &mut crowd[0], |it, _| it.waiting() == limit);
 
     let _other = Client::connect(turning.listen).unwrap();
-    turning.until("room", &mut crowd[0], |it, _| it.waiting() == limit - 1);
+    turning.until("a place", &mut crowd[0], |it, _| it.waiting() == limit - 1);
     assert_eq!((turning.it.clients.len(), turning.it.clients.refused()), (limit, 0));
     drop(others);
 }
