@@ -56,12 +56,7 @@ const WORLD: [(&str, &[&str], &str, bool); 18] = [
     ("std::thread", &["env::os", "client::blocking"], "use env::Jobs", false),
     ("std::time::Instant", &["env::os"], "use env::Clock", false),
     ("std::time::SystemTime", &["env::os"], "use env::Clock", false),
-    (
-        "std::time::UNIX_EPOCH",
-        &["env::os", "server::http::page"],
-        "use env::Clock",
-        false,
-    ),
+    ("std::time::UNIX_EPOCH", &["env::os", "server::http::page"], "use env::Clock", false),
     ("rand", &["env"], "use env::Random", false),
     ("rand::make_rng", &["env::os"], "seed from the run, not from the OS", false),
     ("rand::rng", &["env::os"], "seed from the run, not from the OS", false),

@@ -375,7 +375,8 @@ pub fn is_key_name(table: &Table, text: &str) -> bool {
 }
 
 /// Whether `table scan` has quoted the names of the key in a record, to tell it from the header
-/// with these `marks`. The header of a file from another writer has quotes around all names or none.
+/// with these `marks`. The header of a file from another writer has quotes around all names or
+/// none.
 fn is_marked_as_row<'a>(
     table: &Table,
     marks: &[bool],

@@ -16,12 +16,13 @@ use crate::read::lookups::Lookups;
 use crate::read::{GetVersioned, find_in_sstables};
 use beachdb_base::{KeyVersion, SequenceNumber};
 use beachdb_sstable::Wanted;
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-/// The number of results that are kept. The keys of older ones are usually still in the block
-/// cache.
-const KEPT_RESULTS: usize = 8;
+/// At least so many of the last keys are kept, or so many bytes of them, and at most twice as much.
+/// Older ones are usually still in the block cache.
+const KEPT_KEYS: usize = 4_096;
+const KEPT_BYTES: usize = 512 << 10;
 
 /// A key that will be looked up soon.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -47,7 +48,6 @@ pub struct TableVersions {
     sstables: Weak<Version>,
     /// No sstable has a later sequence number.
     seq: SequenceNumber,
-    /// By ascending key.
     versions: Vec<(Vec<u8>, Option<KeyVersion>)>,
 }
 
@@ -92,14 +92,31 @@ impl ReadAhead {
     }
 }
 
-/// The last results, the newest first.
+/// The last results for one set of sstables.
 #[derive(Debug, Default)]
-pub(crate) struct KeptVersions(VecDeque<TableVersions>);
+pub(crate) struct KeptVersions {
+    sstables: Weak<Version>,
+    /// No sstable has a later sequence number.
+    seq: SequenceNumber,
+    /// When the first generation is full, it replaces the second one.
+    generations: [BTreeMap<Vec<u8>, Option<KeyVersion>>; 2],
+    /// The bytes of the keys in the first one.
+    bytes: usize,
+}
 
 impl KeptVersions {
-    pub fn keep(&mut self, found: TableVersions) {
-        self.0.truncate(KEPT_RESULTS - 1);
-        self.0.push_front(found);
+    pub fn keep(&mut self, TableVersions { sstables, seq, versions }: TableVersions) {
+        if !self.sstables.ptr_eq(&sstables) {
+            *self = Self { sstables, seq, ..Self::default() };
+        }
+        for (key, version) in versions {
+            if self.generations[0].len() == KEPT_KEYS || self.bytes >= KEPT_BYTES {
+                self.generations[1] = std::mem::take(&mut self.generations[0]);
+                self.bytes = 0;
+            }
+            self.bytes += key.len();
+            self.generations[0].insert(key, version);
+        }
     }
 
     /// The newest version of `key` in `sstables` for a reader at `seq`. The outer `None`: no result
@@ -110,12 +127,9 @@ impl KeptVersions {
         key: &[u8],
         seq: SequenceNumber,
     ) -> Option<Option<KeyVersion>> {
-        let is_valid = |kept: &&TableVersions| {
-            kept.sstables.as_ptr() == Arc::as_ptr(sstables) && kept.seq <= seq
-        };
-        self.0.iter().filter(is_valid).find_map(|TableVersions { versions, .. }| {
-            let at = versions.binary_search_by(|(other, _)| other[..].cmp(key)).ok()?;
-            Some(versions[at].1)
-        })
+        if self.sstables.as_ptr() != Arc::as_ptr(sstables) || seq < self.seq {
+            return None;
+        }
+        self.generations.iter().find_map(|versions| versions.get(key).copied())
     }
 }

@@ -44,8 +44,6 @@ fn read_ahead_for_entries_that_are_truncated_changes_no_verdict() {
     let create = send_conditional(&mut cluster, new, ("a", Expect::Absent), "4");
     assert!(matches!(cluster.answer(new, create), Response::Written { .. }));
     cluster.pass(500);
-    for node in 1..=3 {
-        assert_eq!(cluster.node(node).cx.replica.apply.conditions().keys().len(), 0, "node {node}");
-    }
+
     cluster.same_state();
 }

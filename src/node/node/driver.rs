@@ -14,12 +14,12 @@ use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::context::Context;
 use crate::requests::leadership;
-use crate::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};
 use crate::{
     CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus, Neighbors,
     NodeConfig, RegionVersion, Stats, Status, Tuning,
 };
 use crate::{IdentityError, NodeState};
+use crate::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};
 use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::region::{Region, RegionMap};
@@ -624,7 +624,7 @@ impl Node {
     /// Counters of the batches with conditions.
     #[must_use]
     pub const fn condition_stats(&self) -> ConditionStats {
-        self.cx.replica.apply.conditions().stats()
+        self.cx.replica.apply.condition_stats()
     }
 
     /// The last trace events.

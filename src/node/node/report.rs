@@ -127,7 +127,7 @@ pub(super) fn stats(node: &Node, now: Nanos) -> Stats {
         },
         sessions: node.cx.replica.rows().session_stats(),
         leases: node.cx.replica.rows().leases().stats(),
-        conditions: node.cx.replica.apply.conditions().stats(),
+        conditions: node.cx.replica.apply.condition_stats(),
         log: node.cx.replica.log().stats(),
         tally: *node.cx.replica.tally(),
         recent: node.cx.replica.tally().recent(now),

@@ -1,6 +1,5 @@
 //! [`Done`]: the typed results of the replica's jobs. The log and the engine have their own.
 
-use crate::replica::apply::conditions::KeyVersions;
 use crate::replica::apply::txn_facts::Answers;
 use crate::replica::disk::region_dirs::HomeError;
 use crate::replica::disk::space::Check;
@@ -35,11 +34,10 @@ pub(crate) enum Done {
 pub(crate) enum ApplyDone {
     /// The next entries, which the log no longer had in memory.
     Entries(Result<Vec<Entry>, RaftLogError>),
-    /// The keys of conditions.
-    Versions(KeyVersions),
-    /// The keys of later transactions.
+
+    /// The keys of later entries.
     ReadAhead(TableVersions),
-    /// What the next transaction needs.
+    /// What the next entry needs.
     Answers(Result<Answers, ReadFault>),
     /// The keys of a small range delete.
     RangeKeys(Result<VersionedSlice, ReadFault>),

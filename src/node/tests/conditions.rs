@@ -181,13 +181,12 @@ fn read_ahead_is_bounded() {
         })
         .collect();
     cluster.driver(1).turn();
-    assert_eq!(cluster.host(1).jobs.queued(Lane::Replica), 1_024 / 64);
+    assert_eq!(cluster.host(1).jobs.queued(Lane::Replica), 1);
     cluster.driver(1).settle();
     for origin in origins {
         written(cluster.reply(1, origin).unwrap());
     }
     assert_eq!(lookups(&cluster).1, 3_000, "each key is read once");
-    assert_eq!(cluster.node(1).cx.replica.apply.conditions().keys().len(), 0);
 }
 
 /// Conditions are read in their own lane, so a client's slow reads do not delay writes.

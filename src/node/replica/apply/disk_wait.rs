@@ -19,10 +19,9 @@ const RETRY_NS: u64 = 1_000_000_000;
 /// What the apply step waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Need {
-    /// This job, which reads entries back from the log, or the keys of a transaction.
+    /// This job, which reads entries back from the log, or keys.
     Job(JobId),
-    /// The keys of an entry's conditions. They may be in several jobs.
-    ConditionKeys,
+
     /// The directory of the region that a split creates.
     Child,
     /// The time of the next attempt, after a failure.

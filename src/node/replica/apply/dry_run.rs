@@ -9,7 +9,6 @@ use crate::replica::machine::Machine;
 use crate::replica::machine::ReadFault;
 use crate::replica::rows::{Judged, Outcome};
 use beachdb_base::batch::{BatchRef, Op};
-use beachdb_base::conditions::first_failed;
 use beachdb_base::limits::MAX_TXN_RANGE_KEYS;
 use beachdb_base::txn::Change;
 use beachdb_engine::{Engine, EngineOptions};
@@ -95,16 +94,9 @@ impl DryRun {
         loop {
             // Only a planted bug reads the clock.
             match txns.judge(state, entry, batch, || 0) {
-                Ok(Some(judged)) => return Ok(judged),
-                Ok(None) => break,
+                Ok(judged) => return Ok(judged),
                 Err(read) => txns.add_answers(read()?),
             }
-        }
-
-        let seq_of = |key: &[u8]| Ok(machine.get(key, None)?.wait()?.map(|(seq, _)| seq));
-        match first_failed::<ReadFault>(batch, seq_of)? {
-            Some(condition) => Ok(Judged::Failed(condition)),
-            None => Ok(Judged::Apply),
         }
     }
 }

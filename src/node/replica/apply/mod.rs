@@ -10,7 +10,7 @@
 //! slices of `APPLY_SLICE_BYTES`, so that other work has its turn.
 //!
 //! Apply [waits for the disk](disk_wait) if the entries are no longer in memory, if an entry needs
-//! keys that are not in memory ([`conditions`], [`txns`], [`small_ranges`]), and during a
+//! keys that are not in memory ([`prefetch`], [`txns`], [`small_ranges`]), and during a
 //! [`split`].
 //!
 //! Apply *pauses* in these cases:
@@ -51,13 +51,12 @@ use beachdb_raft::{LogStore, LogView};
 use bytes::Bytes;
 use change_buffer::ChangeBuffer;
 use checksum::Checksum;
-use conditions::Conditions;
-use conditions::KeyVersions;
 use deleted_keys::DeletedKeys;
 use disk_wait::{DiskWait, Need};
 use history::History;
 use history_cuts::CutReason;
 use lease_clock::LeaseClock;
+use prefetch::{ConditionStats, Prefetch};
 use small_ranges::{CostlyRanges, SmallRanges};
 use split::Splitting;
 use std::sync::Arc;
@@ -67,8 +66,6 @@ use user_changes::UserChanges;
 
 pub mod change_buffer;
 pub mod checksum;
-pub mod condition_keys;
-pub mod conditions;
 pub mod decoded;
 pub mod deleted_keys;
 pub mod disk_wait;
@@ -78,6 +75,7 @@ pub mod history_budget;
 pub mod history_cuts;
 pub mod lease_clock;
 pub mod lease_rights;
+pub mod prefetch;
 pub mod small_ranges;
 pub mod split;
 pub mod txn_facts;
@@ -116,7 +114,7 @@ pub(crate) struct Applier {
     /// The size of the log after the last flush. Whole segments and a tail remain.
     log_bytes_at_flush: u64,
     wait: DiskWait,
-    conditions: Conditions,
+    prefetch: Prefetch,
     txns: Txns,
     small_ranges: SmallRanges,
     pub costly_ranges: CostlyRanges,
@@ -185,7 +183,7 @@ impl Applier {
             slice_started_at: None,
             log_bytes_at_flush: 0,
             wait: DiskWait::default(),
-            conditions: Conditions::default(),
+            prefetch: Prefetch::default(),
             txns: Txns::default(),
             small_ranges: SmallRanges::default(),
             costly_ranges: CostlyRanges::default(),
@@ -204,8 +202,7 @@ impl Applier {
     /// The log gets new entries. Their keys are read while the entries are synced and replicated.
     pub fn logged(&mut self, core: &mut Core, persist: &Persist) {
         self.user_changes.logged(&persist.entries);
-        self.txns.read_ahead(core, &self.recent_changes, &persist.entries);
-        self.conditions.read_ahead(core, persist);
+        self.prefetch.note(core, &self.recent_changes, self.txns.decoded_mut(), &persist.entries);
     }
 
     /// Raft has committed everything up to `through`.
@@ -360,24 +357,29 @@ impl Applier {
             return Err(Need::Child);
         }
 
-        // A plain write is decided at once. A transaction or a lease entry may need a read.
+        // A plain write is decided at once. The others may need a read.
         let clock_ms = || self.lease_clock.now_ms(now);
         let state = EntryState::of(core, &self.recent_changes);
-        match self.txns.judge(state, &entries[0], batch, clock_ms) {
-            Ok(Some(judged)) => return Ok(judged),
-            Ok(None) => {}
-            Err(read) => return Err(Need::Job(self.txns.job_for(core, index, read))),
-        }
-
-        // A conditional write needs the current version of each key in its conditions.
-        let Some(failed) = self.conditions.judge(core, batch) else {
-            self.conditions.look_up(core, entries);
-            return Err(Need::ConditionKeys);
+        let read = match self.txns.judge(state, &entries[0], batch, clock_ms) {
+            Ok(judged) => return Ok(judged),
+            Err(read) => read,
         };
-        match failed {
-            Some(condition) => Ok(Judged::Failed(condition)),
-            None => Ok(Judged::Apply),
+
+        // A prefetch comes first, because it serves many entries at once.
+        if batch.has_conditions() {
+            self.prefetch.missed(core, &self.recent_changes, self.txns.decoded_mut(), entries);
         }
+        let ahead = self.prefetch.job_for(index);
+        if batch.has_conditions() {
+            let stats = &mut self.prefetch.stats;
+            stats.waits += 1;
+            if ahead.is_none() {
+                stats.lookups += 1;
+                stats.keys += batch.conditions().count() as u64;
+            }
+        }
+        let own = || jobs::spawn(&core.env, Lane::Replica, ApplyDone::Answers, read);
+        Err(Need::Job(ahead.unwrap_or_else(own)))
     }
 
     /// Completes the verdict on a marked batch with the keys of its small ranges.
@@ -441,7 +443,6 @@ impl Applier {
             self.has_client_data = true;
             self.history.changed(core.machine.last_seq());
         }
-        self.conditions.applied(entry.index, batch, outcome);
 
         // Waiting requests were checked against the old range and users, so they are checked again.
         if changes_range || changes_users(&entry.payload) {
@@ -467,7 +468,6 @@ impl Applier {
         // A snapshot may have ended the wait for this job.
         let waiting = self.wait.end(Need::Job(id));
         match (done, waiting) {
-            (ApplyDone::Versions(found), _) => return Ok(self.lookup_done(core, step.now, found)),
             (ApplyDone::HistoryFloor(floor), _) => self.history.measured(id, &floor),
             (ApplyDone::Child(created), _) => match self.split.child_created(step, created)? {
                 None => self.wait.forget_fault(),
@@ -479,7 +479,7 @@ impl Applier {
             },
             // It is kept even if no entry waits for it yet.
             (ApplyDone::ReadAhead(found), waiting) => {
-                self.txns.keep_read_ahead(core, found);
+                self.prefetch.keep(core, found);
                 return Ok(waiting.and_then(|entries| self.after_read_ahead(entries)));
             }
             (_, None) => {}
@@ -498,36 +498,7 @@ impl Applier {
         Ok(None)
     }
 
-    /// Handles a finished read of condition keys. Returns the waiting entries if the first one can
-    /// now be judged.
-    fn lookup_done(
-        &mut self,
-        core: &mut Core,
-        now: Nanos,
-        found: KeyVersions,
-    ) -> Option<Vec<Entry>> {
-        let unread = self.conditions.add(found);
-        let entries = self.wait.end(Need::ConditionKeys)?;
-        if self.conditions.can_judge(core, &entries[0]) {
-            self.wait.forget_fault();
-            return Some(entries);
-        }
-
-        // A failed read stops apply only if the first entry needs that key.
-        match unread.into_iter().find(|(key, _)| conditions::names(&entries[0], key)) {
-            Some((_, fault)) => {
-                self.read_failed(core, now, entries, "in the conditions of", &fault)
-            }
-            // Other jobs have the remaining keys.
-            None => {
-                self.conditions.look_up(core, &entries);
-                self.wait.begin(Need::ConditionKeys, entries);
-            }
-        }
-        None
-    }
-
-    /// Handles a finished read for a transaction or a lease. Returns the waiting entries if apply
+    /// Handles a finished read for the first of `entries`. Returns the waiting entries if apply
     /// can continue.
     fn txn_read_done(
         &mut self,
@@ -542,7 +513,9 @@ impl Applier {
                 // A retry changes nothing, so it needs no outcome to be applied.
                 let Entry { index, payload, .. } = &entries[0];
                 if core.replicated.repeated(*index, &BatchRef::of_valid(payload)).is_none() {
-                    self.read_failed(core, now, entries, "for", &fault);
+                    let has_conditions = BatchRef::of_valid(payload).has_conditions();
+                    let which = if has_conditions { "in the conditions of" } else { "for" };
+                    self.read_failed(core, now, entries, which, &fault);
                     return None;
                 }
                 core.read_faults.met(now, &fault.to_string());
@@ -555,7 +528,7 @@ impl Applier {
     /// Returns the entries that have waited for a job that reads ahead, if apply can continue.
     fn after_read_ahead(&mut self, entries: Vec<Entry>) -> Option<Vec<Entry>> {
         // An entry with many keys needs several jobs. It is judged again after the last one.
-        if let Some(job) = self.txns.job_ahead_of(entries[0].index) {
+        if let Some(job) = self.prefetch.job_for(entries[0].index) {
             self.wait.begin(Need::Job(job), entries);
             return None;
         }
@@ -611,7 +584,6 @@ impl Applier {
         // Everything that was read or derived from the old state is now invalid.
         self.wait = DiskWait::default();
         self.checksum = Checksum::new(index, core.machine.last_seq());
-        self.conditions.installed();
         self.txns.installed();
         self.small_ranges = SmallRanges::default();
         self.begin_history(core);
@@ -707,7 +679,6 @@ impl Applier {
 
                 let first = last.0 + 1 - numbered.len() as u64;
                 for (keys, seq) in numbered.into_iter().zip(first..) {
-                    self.conditions.lease_ended(&keys);
                     if self.keeps_changes(core) {
                         self.recent_changes.add_deletes(SequenceNumber(seq), &keys);
                     }
@@ -720,7 +691,7 @@ impl Applier {
         }
     }
 
-    /// Reports the changes at `seq` to the conditions, to a pending split, and to watches.
+    /// Reports the changes at `seq` to a pending split, and to watches.
     fn keys_changed(
         &mut self,
         core: &Core,
@@ -728,7 +699,6 @@ impl Applier {
         changes: Vec<(Vec<u8>, Change)>,
         ranges: Vec<DeletedRange>,
     ) {
-        self.conditions.txn_applied(&changes, &ranges, seq);
         self.split.txn_applied(&changes);
         if self.keeps_changes(core) && changes.len() + ranges.len() > 0 {
             self.recent_changes.add_txn(seq, changes, ranges);
@@ -771,8 +741,9 @@ impl Applier {
         }
     }
 
-    pub const fn conditions(&self) -> &Conditions {
-        &self.conditions
+    pub const fn condition_stats(&self) -> ConditionStats {
+        let (judged, failed) = self.txns.conditions;
+        ConditionStats { judged, failed, ..self.prefetch.stats }
     }
 }
 

@@ -313,7 +313,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads one slice, from memory or in a job. `steps` estimates the entries that it has examined.
+    /// Reads one slice, from memory or in a job. `steps` estimates the entries that it has
+    /// examined.
     async fn look_up<T: Send + 'static>(
         &self,
         steps: fn(&T) -> usize,
@@ -334,7 +335,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The entries that a slice counts as. One that has stopped early may have passed many deleted keys.
+/// The entries that a slice counts as. One that has stopped early may have passed many deleted
+/// keys.
 fn examined(found: usize, resume: &Option<Vec<u8>>) -> usize {
     found.clamp(if resume.is_some() { CACHED_KEYS } else { 0 }, SCAN_SLICE_STEPS)
 }

@@ -26,7 +26,9 @@ use crate::replica::machine::{Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::replica::rows::leases::{Ending, Leases};
 use crate::replica::rows::sessions::{SessionWrite, StoredOutcome};
 use attachments::AttachmentChange;
+use beachdb_base::batch::BatchRef;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
+use beachdb_base::conditions::{self, FailedCondition};
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_RANGE_KEYS};
 use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefusal};
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
@@ -199,6 +201,28 @@ impl TxnFacts {
             self.stale_attachments.searched(lease);
         }
         step
+    }
+
+    /// The first condition of a batch that does not hold.
+    pub fn first_failed(
+        &self,
+        batch: &BatchRef<'_>,
+        before: &Before<'_>,
+    ) -> Step<Option<FailedCondition>> {
+        let mut state = self.ask(before);
+        let present = |key: &[u8]| match state.version(key) {
+            Err(Missing) if beachdb_base::planted!(ConditionIgnoresTables) => Ok(None),
+            found => found.map(|found| found.map(|version| version.modified)),
+        };
+        if let Ok(failed) = conditions::first_failed(batch, present) {
+            return Step::Decided(failed);
+        }
+
+        // The job also reads the keys of the other conditions.
+        state.reads.clear();
+        batch.conditions().for_each(|condition| drop(state.version(condition.key)));
+        let reads = state.reads;
+        Step::Read(Box::new(move || read_all(reads, 1)))
     }
 
     /// The outcome that the session of a retry has kept.
