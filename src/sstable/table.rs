@@ -48,7 +48,8 @@ pub(crate) type EntryVisitor<'a> = dyn FnMut(&[u8], u64, &[u8]) + 'a;
 pub enum Wanted {
     /// All that is stored.
     Value,
-    /// Only what [`KeyVersion::decode`] needs. The value after it may be missing.
+    /// Only what [`KeyVersion::decode`](beachdb_base::KeyVersion::decode) needs. The value after it
+    /// may be missing.
     Version,
 }
 
