@@ -17,7 +17,7 @@
 //! | `manual` | the compaction of a range on request |
 //! | `garbage` | the compaction of a range whose tombstones slow down readers |
 //! | `gap` | leaves out the sstables between the rows and the first written key |
-//! | `small_tables` | merges small sstables that overlap nothing |
+//! | `policy/small_tables` | merges small sstables that overlap nothing |
 //! | `reclaim` | what to rewrite, by the live data of each sstable |
 //! | `yielding` | pauses a merge while requests need the processor |
 //! | `pressure` | how much the backlog slows down writers |
@@ -51,7 +51,6 @@ mod picker;
 pub mod policy;
 mod pressure;
 mod reclaim;
-mod small_tables;
 mod yielding;
 
 pub(crate) use garbage::{Garbage, GarbageSink};

@@ -64,6 +64,8 @@
 //!
 //! A policy is deterministic: the same [`View`] yields the same pick.
 
+mod small_tables;
+
 use super::super::range_delete::RangeDeletes;
 use crate::manifest::edit::MAX_LEVELS;
 use crate::manifest::version::{LiveTable, Tables, Version};
@@ -308,7 +310,7 @@ impl CompactionPolicy for Leveled {
             .or_else(|| view.pick_for_released_versions())
             .or_else(|| view.pick_for_range_deletes())
             .or_else(|| view.for_readers())
-            .or_else(|| super::small_tables::pick(view))
+            .or_else(|| small_tables::pick(view))
     }
 }
 

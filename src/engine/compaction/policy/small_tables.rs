@@ -6,7 +6,7 @@
 //! Invariant: a merge at least doubles the sstable of each entry that it rewrites. An entry is
 //! therefore rewritten only a few times until its sstable is no longer small.
 
-use super::policy::{BOTTOM, MAX_GRANDPARENT_TABLES, Pick, Reason, View, total_bytes};
+use super::{BOTTOM, MAX_GRANDPARENT_TABLES, Pick, Reason, View, total_bytes};
 use crate::manifest::version::LiveTable;
 use std::sync::Arc;
 
