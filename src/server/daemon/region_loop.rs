@@ -175,7 +175,7 @@ impl RegionLoop {
         let tls = TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client);
         let settings = LoopConfig {
             node_id: place.node_id.0,
-            reloader: Some(reloader),
+            reloader,
             data_dir: place.dir.display().to_string(),
             prints_ready,
             on_terminal: process.on_terminal,
@@ -203,7 +203,7 @@ impl RegionLoop {
         system.spawn("old-lanes", Box::new(move || drop(jobs)))?;
 
         // The node has changed its directory, so the plan of the first start is outdated.
-        let mut reloader = reloader.expect("a daemon has its settings").for_another_loop();
+        let mut reloader = reloader.for_another_loop();
         reloader.replan().map_err(|why| refusal(reloader.config(), why))?;
         let unopened = Unopened::with_ports(system, ports, &reloader)?;
         if place.further.is_none() {

@@ -33,8 +33,8 @@ const SWEEP_PERIOD: u64 = 1_000_000_000;
 pub struct LoopConfig {
     /// The node id, for the `ready` line and the documents of the loop.
     pub node_id: u64,
-    /// Reads the config file again after SIGHUP.
-    pub reloader: Option<Reloader>,
+    /// The settings in force. It reads the config file again after SIGHUP.
+    pub reloader: Reloader,
     /// The data directory as given.
     pub data_dir: String,
     /// Whether this loop prints the `ready` line.
@@ -235,9 +235,8 @@ impl Context {
         let own = node
             .client_address(node.identity().node_id)
             .and_then(|address| address.rsplit_once(':'));
-        let config = self.settings.reloader.as_ref().map(Reloader::config);
         own.is_some_and(|(host, _)| host.eq_ignore_ascii_case(name))
-            || config.is_some_and(|config| allows_host(config, name))
+            || allows_host(self.settings.reloader.config(), name)
     }
 
     /// Plans a regular sweep, unless a sweep is planned.

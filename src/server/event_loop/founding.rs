@@ -84,8 +84,7 @@ fn take_number(cx: &mut Context, number: NodeId) -> Result<(), End> {
 
 /// A node that serves has received the data of another seed.
 pub(super) fn remove_seed(cx: &Context) {
-    let Some(reloader) = &cx.settings.reloader else { return };
-    let (disk, dir) = (reloader.disk(), cx.service.node().config().dir.clone());
+    let (disk, dir) = (cx.settings.reloader.disk(), cx.service.node().config().dir.clone());
     let warn = |error: String| log::warn!("start: cannot remove an unused import error={error:?}");
     let remove = move || Seed::of(&*disk, &dir).remove().unwrap_or_else(|e| warn(e.to_string()));
     cx.system.spawn("seed", Box::new(remove)).unwrap_or_else(|e| warn(e.to_string()));

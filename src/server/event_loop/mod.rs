@@ -249,7 +249,7 @@ impl EventLoop {
     }
 
     /// Closes the node and all connections. The ports stay open, and the settings stay in force.
-    pub fn close(self) -> (Ports, Option<Reloader>) {
+    pub fn close(self) -> (Ports, Reloader) {
         let mut ports = Ports {
             listener: self.acceptor.listeners,
             peer: self.cx.peers.into_listener(),

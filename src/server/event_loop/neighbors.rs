@@ -32,7 +32,6 @@ impl RegionHandle {
     /// Publishes the changes of this region, and takes those of the others. Returns whether the
     /// number of regions has changed.
     pub fn exchange(&mut self, cx: &mut Context) -> Result<bool, ServerError> {
-        let Some(reloader) = &cx.settings.reloader else { return Ok(false) };
         let version = cx.service.node().region_version();
         if std::mem::replace(&mut self.published, version) != version
             && let Some(record) = cx.service.node().region()
@@ -51,7 +50,7 @@ impl RegionHandle {
         }
 
         let count = self.regions.count();
-        let no_room = Budget::new(reloader.config(), count).shortage();
+        let no_room = Budget::new(cx.settings.reloader.config(), count).shortage();
         cx.service.node_mut().set_neighbors(Neighbors { no_room, ..self.regions.neighbors() });
 
         Ok(std::mem::replace(&mut self.count, count) != count)
@@ -59,8 +58,7 @@ impl RegionHandle {
 
     /// Starts the loop of another region.
     pub fn start(&self, cx: &Context, id: RegionId) -> Result<(), ServerError> {
-        let Some(reloader) = &cx.settings.reloader else { return Ok(()) };
-        for region in self.regions.add(&[id], reloader) {
+        for region in self.regions.add(&[id], &cx.settings.reloader) {
             cx.system.start_region(region)?;
         }
         Ok(())

@@ -4,7 +4,6 @@ use super::context::Context;
 use super::jobs::{JobResult, submit};
 use super::limits::Limits;
 use crate::config::budget::Budget;
-use crate::config::reload::Reloader;
 use crate::config::{Config, Problems};
 use crate::net::tls_config::{Reading, TlsConfig};
 use beachdb_env::{Jobs, Lane};
@@ -30,7 +29,7 @@ fn read_certificates(tls: &mut TlsConfig, jobs: &dyn Jobs, is_requested: bool) {
 }
 
 fn read_settings(cx: &mut Context) {
-    if let Some(read) = cx.settings.reloader.as_mut().and_then(Reloader::begin_read) {
+    if let Some(read) = cx.settings.reloader.begin_read() {
         submit(&*cx.jobs, Lane::Settings, || JobResult::Settings(Box::new(read())));
     }
 }
@@ -46,9 +45,8 @@ pub(super) fn use_certificates(cx: &mut Context, reading: Reading) {
 
 /// Takes the settings that a job has read. Returns whether they have changed.
 pub(super) fn adopt_settings(cx: &mut Context, loaded: Result<Config, Problems>) -> bool {
-    let Some(reloader) = &mut cx.settings.reloader else { return false };
-    let has_changed = reloader.finish_read(loaded);
-    if reloader.take_repeat() {
+    let has_changed = cx.settings.reloader.finish_read(loaded);
+    if cx.settings.reloader.take_repeat() {
         read_settings(cx);
     }
     has_changed
@@ -56,14 +54,13 @@ pub(super) fn adopt_settings(cx: &mut Context, loaded: Result<Config, Problems>)
 
 /// Puts the settings in force, with the share of one of this many regions.
 pub(super) fn apply(cx: &mut Context, regions: usize) {
-    let Some(reloader) = &cx.settings.reloader else { return };
-    cx.limits = Limits::new(reloader.config(), regions, cx.system.descriptor_limit());
+    cx.limits = Limits::new(cx.settings.reloader.config(), regions, cx.system.descriptor_limit());
     cx.records.set_threshold(cx.limits.slow_log);
 
     cx.service.node_mut().set_max_open_tables(cx.limits.open_tables);
-    let budget = Budget::new(reloader.config(), regions);
+    let budget = Budget::new(cx.settings.reloader.config(), regions);
     cx.service.tune(cx.now, budget.tuning());
-    cx.service.node_mut().set_settings(reloader.shown());
+    cx.service.node_mut().set_settings(cx.settings.reloader.shown());
 
     // A shorter timeout may expire before the planned sweep.
     cx.sweep_by(cx.now);

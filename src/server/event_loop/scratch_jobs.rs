@@ -30,12 +30,11 @@ struct Unnamed(Place, Arc<dyn File>);
 
 pub(super) fn submit(cx: &mut Context, origin: Origin, job: ScratchJob) {
     let config = cx.service.node().config();
-    let sizes = cx.settings.reloader.as_ref().map(|it| it.config().sizes);
     let place = Place {
         disk: Arc::clone(&cx.disk),
         dir: config.dir.clone(),
         least_free_bytes: 2 * config.reserve_bytes,
-        is_in_memory: sizes.is_some_and(|sizes| sizes.capacity.is_some()),
+        is_in_memory: cx.settings.reloader.config().sizes.capacity.is_some(),
     };
 
     // The lane is ordered, so no two jobs use the name at the same time.

@@ -7,14 +7,15 @@
 
 use super::*;
 use crate::clients::connection::Timeouts;
+use crate::config::Given;
 use crate::config::settings::MIN_SEGMENT_BYTES;
 use crate::daemon::os_system::OsSystem;
 use crate::daemon::system::System;
-use crate::nanos;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{CloseReason, Counters};
 use crate::observation::recorder::Dumper;
 use crate::peers::{Me, Standing};
+use crate::{Logging, nanos};
 use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES, RequestMemory};
 use beachdb_base::raft_message::{Body, ReadId};
 use beachdb_base::recorder::{TraceEvent, TraceRing};
@@ -266,9 +267,11 @@ fn assemble(
         clock: Arc::clone(&env.clock),
         disk: Arc::clone(&env.disk),
     };
+    let config = Given::default().load(&*env.disk).unwrap();
+    let logging = Logging::unused(Arc::clone(&env.clock));
     let settings = LoopConfig {
         node_id: 1,
-        reloader: None,
+        reloader: Reloader::new(Given::default(), config, logging, Arc::clone(&env.disk)),
         data_dir: String::new(),
         prints_ready: true,
         on_terminal: false,
