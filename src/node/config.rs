@@ -7,9 +7,9 @@ use beachdb_engine::CompactionOptions;
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_raft as raft;
 use beachdb_sstable::Compression;
+use beachdb_store::user::Logins;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 /// The default limit on requests that are admitted and not answered, over all connections. Above
 /// it, clients receive `BUSY`. ADMIN requests may use the same amount again, both of this limit and
@@ -245,40 +245,5 @@ impl NodeConfig {
     /// The settings of raft.
     pub(crate) const fn raft_config(&self, id: ReplicaId) -> raft::Config {
         raft::Config { id, seed: self.seed, settings: self.raft, trace: self.observe }
-    }
-}
-
-/// Whether clients must log in.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Logins {
-    /// The cluster's setting decides: `beachctl auth enable`.
-    #[default]
-    Cluster,
-    /// Always, even before the cluster enables authentication.
-    Required,
-    /// Authentication is off, whatever the cluster's setting. The owner of the machine can regain
-    /// access this way.
-    Off,
-}
-
-impl Logins {
-    /// The name of this value in settings.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Cluster => "cluster",
-            Self::Required => "on",
-            Self::Off => "off",
-        }
-    }
-}
-
-impl FromStr for Logins {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let all = [Self::Cluster, Self::Required, Self::Off];
-        let found = all.into_iter().find(|logins| logins.name() == text);
-        found.ok_or_else(|| format!("{text}: expected cluster, on, or off"))
     }
 }

@@ -100,8 +100,15 @@ pub use beachdb_proto::documents::{
     ProgressStatus, ReplicasStatus, RivalStatus, RoleStatus, TransferStatus, UserStatus,
     UsersStatus, WaitingStatus,
 };
+pub use beachdb_store::apply::EntryOutcome;
+pub use beachdb_store::apply::Replicated;
+pub use beachdb_store::features::FEATURE_LEASES;
+pub use beachdb_store::kv::{Lookup, Machine, ReadFault, Slice, SliceRange};
+pub use beachdb_store::lease::LeaseStats;
+pub use beachdb_store::session::{RowError, SessionStats};
+pub use beachdb_store::user::Logins;
 pub use cluster::maintenance::{CheckpointStatus, VerifyStatus};
-pub use config::{Bootstrap, Logins, NodeConfig, Tuning};
+pub use config::{Bootstrap, NodeConfig, Tuning};
 pub use directory::backup::BackupFile;
 pub use directory::import::import_members;
 pub use directory::import::{ImportedState, import};
@@ -123,12 +130,8 @@ pub use replica::apply::history_cuts::{CutReason, CutStatus};
 pub use replica::apply::prefetch::ConditionStats;
 pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::lifecycle::NodeState;
-pub use replica::machine::{Lookup, Machine, ReadFault, Slice, SliceRange};
 pub use replica::neighbors::{Neighbors, RegionVersion};
 pub use replica::raft::outbox::PeerCounters;
-pub use replica::rows::Replicated;
-pub use replica::rows::leases::LeaseStats;
-pub use replica::rows::sessions::{RowError, SessionStats};
 pub use replica::snapshots::receive::SnapshotReceiveCounters;
 pub use replica::snapshots::send::SnapshotSendCounters;
 pub use replica::{descent, handshake};
@@ -137,9 +140,6 @@ pub use requests::admission::{BusyCounts, QueueStatus, RequestCounters};
 pub use status::{
     CertificateExpiry, ReadStats, ReceiveStatus, SnapshotStatus, StageDetail, Stats, Status,
 };
-pub use types::{
-    Action, Admin, EntryOutcome, Event, FEATURE_LEASES, FEATURES, FatalError, Observed, Origin,
-    PeerFacts,
-};
-pub(crate) use types::{BASELINE_FEATURES, LOG_FEATURES};
+pub(crate) use types::BASELINE_FEATURES;
+pub use types::{Action, Admin, Event, FEATURES, FatalError, Observed, Origin, PeerFacts};
 pub use types::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};

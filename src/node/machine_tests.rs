@@ -2,8 +2,6 @@
 
 use crate::ReadFault;
 use crate::SliceRange;
-use crate::replica::machine::Machine;
-use crate::replica::machine::*;
 use crate::test_requests::put_batch;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, ChangesOf};
@@ -15,6 +13,8 @@ use beachdb_engine::JobOutcome;
 use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::sim::{self, SimHandles};
 use beachdb_env::{Completion, Env, Lane};
+use beachdb_store::kv::Machine;
+use beachdb_store::kv::*;
 use bytes::Bytes;
 use std::sync::Arc;
 

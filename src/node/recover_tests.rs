@@ -187,7 +187,11 @@ fn what_older_software_refuses_of_a_recovery_is_soon_in_a_table() {
     for flushed in [false, true] {
         let mut host = open(&disk).unwrap();
         let features = host.driver().node.cx.replica.rows().features();
-        assert_eq!(features & crate::types::FEATURE_SEQ_STEP != 0, flushed, "what tables hold");
+        assert_eq!(
+            features & beachdb_store::features::FEATURE_SEQ_STEP != 0,
+            flushed,
+            "what tables hold"
+        );
         host.driver().pass(1_100);
     }
 }

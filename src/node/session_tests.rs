@@ -3,12 +3,6 @@
 
 use super::*;
 use crate::machine_tests::Place;
-use crate::replica::machine::Machine;
-use crate::replica::rows::sessions::{
-    SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
-};
-use crate::replica::rows::sessions::{StoredOutcome, condense};
-use crate::replica::rows::{Judged, Outcome};
 use crate::test_requests::{error, get_request, put_batch, write_request};
 use crate::testing::Cluster;
 use beachdb_base::LogIndex;
@@ -26,6 +20,11 @@ use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_proto::{Effect as Fate, ErrorReply, ScanRange, ScanRequest};
+use beachdb_store::apply::{Judged, Outcome};
+use beachdb_store::features::LOG_FEATURES;
+use beachdb_store::kv::Machine;
+use beachdb_store::session::{SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict};
+use beachdb_store::session::{StoredOutcome, condense};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

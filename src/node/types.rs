@@ -1,15 +1,15 @@
 //! The events that a node receives, the actions that it returns, and the feature bits of nodes.
 
 use beachdb_base::breakdown::Breakdown;
-use beachdb_base::conditions::FailedCondition;
 use beachdb_base::{
-    ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
-    Term,
+    ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, RegionId, ReplicaId, Term,
 };
 use beachdb_env::Completion;
 use beachdb_proto::peer::LEASE_SHIFT;
-use beachdb_proto::{ErrorCode, Opcode, Pulse, Reply, Survey};
+use beachdb_proto::{Opcode, Pulse, Reply, Survey};
 use beachdb_raft::{Message, Trace};
+use beachdb_store::apply::EntryOutcome;
+use beachdb_store::features::LOG_FEATURES;
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 
@@ -108,89 +108,6 @@ pub enum Event {
     Drain,
 }
 
-/// The feature of nodes that apply entries of kind REGISTER.
-pub(crate) const FEATURE_SESSIONS: u64 = 1;
-/// The feature of nodes that judge the conditions of a batch at apply.
-pub(crate) const FEATURE_CONDITIONS: u64 = 2;
-/// The feature of nodes that apply range deletes.
-pub(crate) const FEATURE_RANGE_DELETES: u64 = 4;
-/// The feature of nodes that apply changes of users, and ask who a client is.
-pub(crate) const FEATURE_USERS: u64 = 16;
-/// The feature of nodes that leave out sequence numbers where `beachd recover` or `restore` made a
-/// new cluster.
-pub const FEATURE_SEQ_STEP: u64 = 32;
-/// The feature of nodes that apply transactions.
-pub(crate) const FEATURE_TXNS: u64 = 64;
-/// The feature of nodes that apply changes of the history floor.
-pub(crate) const FEATURE_HISTORY: u64 = 128;
-/// The feature of nodes that apply entries about leases, and transactions that use leases.
-pub const FEATURE_LEASES: u64 = 256;
-/// The feature of nodes that apply KEYS entries, and run several regions.
-pub(crate) const FEATURE_REGIONS: u64 = 1_024;
-/// The feature of nodes that apply changes of roles and alarms.
-pub(crate) const FEATURE_ROLES: u64 = 2_048;
-/// The feature of nodes that give users equal shares of the sessions.
-pub(crate) const FEATURE_SESSION_SHARES: u64 = 4_096;
-/// The feature of nodes that assign sequence numbers only to changes of keys.
-pub const FEATURE_REVISIONS: u64 = 1 << 13;
-/// The feature of nodes that store login tokens and slow password hashes.
-pub const FEATURE_LOGIN_TOKENS: u64 = 1 << 14;
-/// The feature of nodes that apply transactions of etcd's size, which may delete any number of
-/// keys.
-pub const FEATURE_LARGE_TXNS: u64 = 1 << 15;
-/// The feature of nodes that derive the ids of leases from a random base.
-pub const FEATURE_LEASE_IDS: u64 = 1 << 16;
-/// The feature of nodes that read dense sstables, which a snapshot may contain.
-pub(crate) const FEATURE_DENSE_TABLES: u64 = 1 << 18;
-/// The feature of nodes that check passwords with bcrypt.
-pub const FEATURE_BCRYPT: u64 = 1 << 19;
-/// The feature of nodes that apply changes of the roster, and carry them out while they lead.
-pub const FEATURE_ROSTER: u64 = 1 << 20;
-/// The feature of nodes that take revisions and session ids from the first entry of a restored or
-/// recovered cluster.
-pub const FEATURE_NEW_HISTORY: u64 = 1 << 21;
-/// The feature of nodes that record times and batches, and read sstables of format version 4.
-pub(crate) const FEATURE_TIMELINE: u64 = 1 << 24;
-/// Names of users and roles with spaces, or with characters outside ASCII.
-pub(crate) const FEATURE_UNICODE_NAMES: u64 = 1 << 25;
-/// A user may have more than 1,024 login tokens.
-pub(crate) const FEATURE_MANY_LOGINS: u64 = 1 << 29;
-/// The version of a plain put is its sequence number.
-pub(crate) const FEATURE_PUT_VERSIONS: u64 = 1 << 33;
-/// The small ranges of a marked batch get tombstones.
-pub(crate) const FEATURE_TOMBSTONES: u64 = 1 << 34;
-/// A lease without an owner is open only to the users who may write its keys.
-pub(crate) const FEATURE_LEASE_RIGHTS: u64 = 1 << 35;
-
-/// The features that begin together, with the first entry of a new cluster or with a later one
-/// ([`new_rules`](crate::replica::new_rules)).
-pub(crate) const RULE_FEATURES: u64 =
-    FEATURE_PUT_VERSIONS | FEATURE_TOMBSTONES | FEATURE_LEASE_RIGHTS;
-
-/// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
-pub(crate) const LOG_FEATURES: u64 = FEATURE_SESSIONS
-    | FEATURE_CONDITIONS
-    | FEATURE_RANGE_DELETES
-    | FEATURE_USERS
-    | FEATURE_SEQ_STEP
-    | FEATURE_TXNS
-    | FEATURE_HISTORY
-    | FEATURE_LEASES
-    | FEATURE_REGIONS
-    | FEATURE_ROLES
-    | FEATURE_SESSION_SHARES
-    | FEATURE_REVISIONS
-    | FEATURE_LOGIN_TOKENS
-    | FEATURE_LARGE_TXNS
-    | FEATURE_LEASE_IDS
-    | FEATURE_DENSE_TABLES
-    | FEATURE_BCRYPT
-    | FEATURE_ROSTER
-    | FEATURE_NEW_HISTORY
-    | FEATURE_TIMELINE
-    | FEATURE_UNICODE_NAMES
-    | FEATURE_MANY_LOGINS
-    | RULE_FEATURES;
 /// Bits 0 to 32, which 0.5.0 announces. A node talks only to peers that have all of them. 0.5.0
 /// still checks each bit, so none may be dropped or reused.
 pub(crate) const BASELINE_FEATURES: u64 = (1 << 33) - 1;
@@ -317,34 +234,6 @@ pub enum Observed {
     Released {
         /// The last one that is gone.
         index: LogIndex,
-    },
-}
-
-/// The outcome of applying an entry. It is the same on every replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EntryOutcome {
-    /// Its operations were applied under these sequence numbers.
-    Written {
-        /// Of the first operation.
-        first_seq: SequenceNumber,
-        /// Of the last one.
-        last_seq: SequenceNumber,
-    },
-    /// A condition did not hold: its operations were not applied.
-    ConditionFailed(FailedCondition),
-    /// A retry of a write that its session remembers; nothing was applied again.
-    Duplicate {
-        /// The entry that applied it.
-        index: LogIndex,
-    },
-    /// Nothing was applied, by the rules of sessions, users, transactions, or leases.
-    Refused(ErrorCode),
-    /// A session began.
-    Registered {
-        /// Its id: the entry's index.
-        client_id: u64,
-        /// The session that had to make room for it.
-        evicted: Option<u64>,
     },
 }
 

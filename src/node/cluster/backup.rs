@@ -15,7 +15,6 @@
 //! - A backup keeps replaced sstables on the disk. It therefore ends with its last piece, with its
 //!   connection, or after [`IDLE_NS`] without a request.
 
-use crate::replica::machine::SnapshotSource;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -27,6 +26,7 @@ use beachdb_engine::snapshot::SnapshotBody;
 use beachdb_env::Lane;
 use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode, Response};
+use beachdb_store::kv::SnapshotSource;
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::BTreeMap;

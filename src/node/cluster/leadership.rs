@@ -5,7 +5,7 @@
 //!
 //! 1. It has no [space](crate::replica::disk::space). It refuses puts, although the other disks may
 //!    have room.
-//! 2. It cannot read the key of a [condition](crate::replica::apply::txns). It commits the
+//! 2. It cannot read the key of a [condition](beachdb_store::apply::judge). It commits the
 //!    writes of all clients, but applies and answers none.
 //! 3. Its [apply step](crate::replica::apply) waits because of range deletes that it received as a
 //!    follower. The effect is the same.

@@ -4,7 +4,6 @@
 //! are read in [`Lane::Maintenance`], so that they delay no other read.
 
 use super::backup::value;
-use crate::replica::machine::ReadFault;
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
@@ -17,6 +16,7 @@ use beachdb_base::usage::UsagePage;
 use beachdb_env::Lane;
 use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode};
+use beachdb_store::kv::ReadFault;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

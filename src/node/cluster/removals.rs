@@ -17,12 +17,12 @@ use crate::replica::Replica;
 use crate::replica::apply::Applied;
 use crate::replica::disk::note;
 use crate::replica::lifecycle::Removal;
-use crate::replica::rows::Outcome;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
 use beachdb_proto::Notice;
 use beachdb_raft::Raft;
+use beachdb_store::apply::Outcome;
 use former_members::FormerMembers;
 use std::collections::BTreeMap;
 

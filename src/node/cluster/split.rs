@@ -27,8 +27,6 @@ use super::maintenance::Maintenance;
 use crate::identity::is_cluster_id;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;
-use crate::replica::machine::Machine;
-use crate::replica::machine::{Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
@@ -48,6 +46,8 @@ use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
 use beachdb_proto::{Refusal, Reply};
 use beachdb_raft as raft;
 use beachdb_raft::LogView;
+use beachdb_store::kv::Machine;
+use beachdb_store::kv::{Lookup, ReadFault, SliceRange, VersionedSlice};
 
 /// A refusal shows at most this many bytes of a key, so that their escapes fit into an error
 /// message.

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::testing::Host;
-use crate::types::{LOG_FEATURES, RULE_FEATURES};
 use beachdb_base::batch::WriteBatch;
 use beachdb_env::OpenMode;
 use beachdb_env::sim::SimClock;
 use beachdb_sstable::{Compression, Table};
+use beachdb_store::features::{LOG_FEATURES, RULE_FEATURES};
 
 fn next_format(cluster: &mut Cluster, node: u64) -> u8 {
     next_sstable(cluster, node).format_version()

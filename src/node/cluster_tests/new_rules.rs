@@ -1,10 +1,11 @@
 //! The versions of plain puts, small range deletes, and how their rules begin.
 
 use super::*;
-use crate::types::{FEATURES, RULE_FEATURES};
+use crate::types::FEATURES;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{AUTO_HISTORY_NS, MAX_RANGE_DELETES};
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
+use beachdb_store::features::RULE_FEATURES;
 
 impl Cluster {
     fn version(&self, node: u64, key: &str) -> u64 {

@@ -2,7 +2,6 @@
 
 use super::users::{BOB, ROOT, add, ask, change, code, guarded, log_in, token};
 use super::*;
-use crate::replica::rows::Replicated;
 use beachdb_base::access::{AccessChange, AccessRefusal, Rights, RoleChange, RoleStep};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
@@ -10,6 +9,7 @@ use beachdb_base::limits::MAX_USER_ROLES;
 use beachdb_base::region::KeyRange;
 use beachdb_env::Lane;
 use beachdb_proto::{ScanRange, ScanRequest};
+use beachdb_store::apply::Replicated;
 
 const DENIED: Option<ErrorCode> = Some(ErrorCode::PermissionDenied);
 const READ: Rights = Rights { read: true, write: false };

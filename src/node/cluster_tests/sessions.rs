@@ -2,11 +2,11 @@
 
 use super::users::{BOB, ROOT, ask, code, guarded};
 use super::*;
-use crate::types::FEATURE_SESSION_SHARES;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::new_history::NewHistory;
 use beachdb_env::Lane;
 use beachdb_raft::LogView;
+use beachdb_store::features::FEATURE_SESSION_SHARES;
 
 impl Cluster {
     /// The offset that this cluster has, or will get.

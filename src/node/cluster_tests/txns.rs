@@ -2,13 +2,14 @@
 //! memory.
 
 use super::*;
-use crate::replica::machine::VersionedSlice;
+use crate::SliceRange;
 use crate::testing::TxnSource;
 use crate::testing::txn_model::{Keys, TxnModel};
-use crate::{FEATURE_LEASES, SliceRange};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::KeysChange;
 use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
+use beachdb_store::features::FEATURE_LEASES;
+use beachdb_store::kv::VersionedSlice;
 
 impl Cluster {
     pub(super) fn txn(&mut self, node: u64, txn: &Txn) -> Result<TxnResult, ErrorReply> {

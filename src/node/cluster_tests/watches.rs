@@ -444,7 +444,7 @@ fn history_ends_after_its_time_and_only_the_leader_begins_it() {
         end: b"l",
     };
     // A leader of an earlier version cannot be asked to begin the history.
-    cluster.link(follower, leader, crate::LOG_FEATURES);
+    cluster.link(follower, leader, beachdb_store::features::LOG_FEATURES);
     let refused = cluster.ask(follower, watch(0));
     let refused = error(Some(refused));
     assert_eq!((refused.code, refused.effect), (ErrorCode::NotLeader, Outcome::None));

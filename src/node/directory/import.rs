@@ -11,13 +11,6 @@
 use super::recover::only;
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
-use crate::replica::rows::leases::{LEASE_ROWS, Leases};
-use crate::replica::rows::users::{Users, features_of};
-use crate::replica::rows::{Replicated, first_members_row, first_rows};
-use crate::types::{
-    FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
-    FEATURE_TXNS,
-};
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_SESSIONS};
@@ -26,6 +19,13 @@ use beachdb_base::{InternalOp, KeyVersion, LeaseId, LogIndex, Membership, Sequen
 use beachdb_engine::manifest::State;
 use beachdb_engine::{BulkLoad, Engine, EngineOptions, ScanOptions};
 use beachdb_env::Env;
+use beachdb_store::apply::{Replicated, first_members_row, first_rows};
+use beachdb_store::features::{
+    FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
+    FEATURE_TXNS,
+};
+use beachdb_store::lease::{LEASE_ROWS, Leases};
+use beachdb_store::user::{Users, features_of};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};

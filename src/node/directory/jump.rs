@@ -4,7 +4,6 @@
 //! the operator has chosen a fixed jump. The directory may wait for days, while another restore
 //! serves. So the first start [renews](renew) the choice.
 
-use crate::replica::apply::dry_run::{DryRun, DryRunError};
 use crate::replica::disk::region_dirs::append_entries;
 use crate::{NodeConfig, Replicated, RestoreOptions};
 use beachdb_base::access::AccessEntry;
@@ -17,6 +16,7 @@ use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::Env;
 use beachdb_raft::{Entry, LogView};
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError, RaftLogRecovery};
+use beachdb_store::apply::dry_run::{DryRun, DryRunError};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::path::Path;

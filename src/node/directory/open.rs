@@ -35,7 +35,6 @@ use crate::identity::{IdentityFile, Origin};
 use crate::node::Node;
 use crate::replica::Parts;
 use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries};
-use crate::replica::machine::Machine;
 use crate::{Bootstrap, Identity, IdentityError, NodeConfig, Replicated, RowError};
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, Term};
@@ -44,6 +43,7 @@ use beachdb_env::{Env, IoError};
 use beachdb_raft::LogStore;
 use beachdb_raft::{HardState, LogView};
 use beachdb_raft_log::{RaftLog, RaftLogError, RaftLogRecovery};
+use beachdb_store::kv::Machine;
 use beachdb_wal::LogKind;
 use std::path::{Path, PathBuf};
 

@@ -14,7 +14,6 @@
 //! A [`DryRun`] shows what these entries do. If one of them is a split, the child's recovery
 //! renumbers the [`MovedKeys`].
 
-use crate::replica::apply::dry_run::{DryRun, DryRunError, PutKind};
 use crate::replica::disk::moved_keys::{MovedKey, MovedKeys};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
@@ -23,6 +22,7 @@ use beachdb_base::txn::{self, Txn, TxnOp};
 use beachdb_base::{LogIndex, Membership, RegionId, ReplicaId, SequenceNumber};
 use beachdb_env::Env;
 use beachdb_raft_log::LogImage;
+use beachdb_store::apply::dry_run::{DryRun, DryRunError, PutKind};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 

@@ -1,9 +1,9 @@
 //! The typed descriptions that etcd's API asks for.
 
 use crate::replica::Replica;
-use crate::replica::rows::roster::Pending;
 use beachdb_base::Member;
 use beachdb_proto::{Description, MemberList, RosterLine, Subject, Summary};
+use beachdb_store::cluster::roster::Pending;
 
 pub(super) fn of(replica: &Replica, subject: Subject) -> Description {
     match subject {

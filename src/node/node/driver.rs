@@ -8,7 +8,6 @@ use crate::identity::{Claim, IdentityFile};
 use crate::replica::Phase;
 use crate::replica::handshake::{self, Call, Receiver, Remarks};
 use crate::replica::lifecycle::Cause;
-use crate::replica::machine::Machine;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::UserId;
@@ -30,6 +29,7 @@ use beachdb_proto as proto;
 use beachdb_proto::{Command, Notice, Pulse, Refusal, Survey, SurveyReply};
 use beachdb_raft::{Raft, Role};
 use beachdb_raft_log::RaftLog;
+use beachdb_store::kv::Machine;
 
 /// How long the claim of a refused peer counts. Such a peer calls about once a second.
 const OLD_CLAIM_NS: u64 = 5_000_000_000;

@@ -1,17 +1,17 @@
 //! [`Core`]: the state that all parts of the replica work on.
 
 use crate::replica::Phase;
-use crate::replica::apply::txn_facts::Before;
 use crate::replica::disk::read_faults::ReadFaults;
 use crate::replica::lifecycle::Lifecycle;
-use crate::replica::machine::Machine;
-use crate::replica::rows::Replicated;
 use crate::{Identity, NodeConfig, Tally};
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::{ClusterUid, LogIndex, Membership, ReplicaId, SequenceNumber};
 use beachdb_env::Env;
 use beachdb_raft::{Raft, Role};
 use beachdb_raft_log::RaftLog;
+use beachdb_store::apply::Replicated;
+use beachdb_store::kv::Machine;
+use beachdb_store::txn::Before;
 
 /// The context of the replica's parts. A part keeps its own state private, and receives the core
 /// as a parameter.

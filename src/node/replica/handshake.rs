@@ -37,10 +37,11 @@ pub(crate) use expectations::hash_of;
 pub use remarks::{Flags, Remarks};
 
 use super::descent::{self, Kinship};
-use crate::{BASELINE_FEATURES, LOG_FEATURES, NodeState, PeerFacts};
+use crate::{BASELINE_FEATURES, NodeState, PeerFacts};
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, NodeId, ReplicaId};
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use beachdb_store::features::LOG_FEATURES;
 
 /// The refusal of an invitation by a rival.
 pub const RIVAL: ErrorCode = ErrorCode::ConditionFailed;

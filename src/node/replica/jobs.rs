@@ -1,9 +1,7 @@
 //! [`Done`]: the typed results of the replica's jobs. The log and the engine have their own.
 
-use crate::replica::apply::txn_facts::Answers;
 use crate::replica::disk::region_dirs::HomeError;
 use crate::replica::disk::space::Check;
-use crate::replica::machine::{ReadFault, VersionedSlice};
 use crate::replica::raft::fetch::Fetch;
 use beachdb_base::{ReplicaId, SequenceNumber};
 use beachdb_engine::InstallFault;
@@ -11,6 +9,8 @@ use beachdb_engine::TableVersions;
 use beachdb_env::{Env, IoResult, JobId, Lane};
 use beachdb_raft::Entry;
 use beachdb_raft_log::RaftLogError;
+use beachdb_store::kv::{ReadFault, VersionedSlice};
+use beachdb_store::txn::Answers;
 use bytes::Bytes;
 use std::io;
 

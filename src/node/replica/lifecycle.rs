@@ -32,9 +32,9 @@
 
 use crate::Bootstrap;
 use crate::identity::{Claim, Identity, IdentityFile, Origin};
-use crate::replica::rows::Replicated;
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_store::apply::Replicated;
 use std::fmt;
 
 /// An initial voter counts as a rival for this long after its last such answer.

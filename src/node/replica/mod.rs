@@ -21,7 +21,6 @@ use crate::config::Tuning;
 use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, NodeConfig, PeerFacts, Tally};
 use apply::lease_clock::Urgency;
-use apply::txn_facts::Before;
 use apply::{Applied, Applier, ReplayLack, ReplayStatus, has_too_many_range_deletes};
 use beachdb_base::batch::{BatchRef, FLAG_RANGE_DELETES, WriteBatch, with_tombstones};
 use beachdb_base::lease::Renewals;
@@ -42,6 +41,10 @@ use beachdb_raft::{
 };
 use beachdb_raft::{LogStore, LogView};
 use beachdb_raft_log::RaftLog;
+use beachdb_store::apply::Outcome;
+use beachdb_store::apply::Replicated;
+use beachdb_store::kv::Machine;
+use beachdb_store::txn::Before;
 use bytes::Bytes;
 use dating::Dating;
 use disk::data_dir::DataDir;
@@ -49,10 +52,8 @@ use disk::read_faults::ReadFaults;
 use disk::space::{LARGE_WRITE_BYTES, Space, is_put};
 use jobs::Done;
 use lifecycle::{Lifecycle, NodeState};
-use machine::Machine;
 use neighbors::{Neighbors, RegionView};
 use new_rules::NewRules;
-use rows::Replicated;
 use session_offset::SessionOffset;
 use snapshots::log_retention::LogRetention;
 use snapshots::receive::Receiver;
@@ -69,12 +70,10 @@ pub mod descent;
 pub mod handshake;
 pub mod jobs;
 pub mod lifecycle;
-pub mod machine;
 pub mod neighbors;
 pub(crate) mod new_rules;
 pub mod pace;
 pub mod raft;
-pub mod rows;
 pub mod session_offset;
 pub mod snapshots;
 mod sole_voter;
@@ -641,7 +640,7 @@ impl Replica {
         let is_installing = self.receiver.is_installing();
         let result = self.apply.apply(&mut self.core, now, entries, is_installing, &mut applied);
         // Clients' writes never change the roster.
-        let is_write = |entry: &Applied| matches!(entry.outcome, rows::Outcome::Written(_));
+        let is_write = |entry: &Applied| matches!(entry.outcome, Outcome::Written(_));
         if let Some(entry) = applied.iter().rfind(|entry| !is_write(entry)) {
             self.roster_changed_at = entry.index;
         }

@@ -7,10 +7,10 @@
 
 use crate::replica::core::Core;
 use crate::replica::raft::peers::Peers;
-use crate::types::RULE_FEATURES;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, FLAG_CONDITIONS, WriteBatch, kind};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::{Nanos, Term};
+use beachdb_store::features::RULE_FEATURES;
 
 /// The shortest time between two proposals.
 const RETRY_NS: u64 = 1_000_000_000;

@@ -5,7 +5,6 @@ use crate::Action;
 use crate::Origin;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
-use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::disk::space;
 use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
 use crate::requests::admission::access::{Caller, ConnectionAuth};
@@ -31,6 +30,7 @@ use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 use beachdb_proto::{Refusal, Reply};
 use beachdb_proto::{Response, found_bytes};
+use beachdb_store::txn::decoded::DecodedTxn;
 use std::rc::Rc;
 use std::sync::Arc;
 

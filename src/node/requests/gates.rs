@@ -9,9 +9,9 @@ use super::context::Context;
 use super::reads::size::ReadSize;
 use super::table::Slot;
 use super::tasks::{self, TaskId, with};
-use crate::replica::machine::Machine;
 use beachdb_base::limits::{READ_TURN_BYTES, RequestMemory, SCAN_TURN_STEPS};
 use beachdb_base::trace::Stage;
+use beachdb_store::kv::Machine;
 use std::collections::VecDeque;
 
 /// The work of examining one entry, in bytes.

@@ -402,7 +402,10 @@ fn without_a_watch_or_a_transaction_there_is_no_history() {
     cluster.driver(1).pass(2_000);
     assert_eq!(cluster.node(1).status(Nanos(0)).history_floor, None);
     assert_eq!(cluster.node(1).log().last().0, LogIndex(13), "three no-ops and ten puts");
-    assert_eq!(cluster.node(1).cx.replica.rows().features(), crate::types::RULE_FEATURES);
+    assert_eq!(
+        cluster.node(1).cx.replica.rows().features(),
+        beachdb_store::features::RULE_FEATURES
+    );
     let trim = Request::Admin(AdminRequest::TrimHistory(SequenceNumber(3)));
     let trim = cluster.submit(1, trim, 10_000);
     assert_eq!(error(Some(cluster.answer_now(1, trim))).code, ErrorCode::BadRequest);

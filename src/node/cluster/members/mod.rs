@@ -1,7 +1,7 @@
 //! [`Members`]: every change of the membership, from BeachDB's protocol and from etcd's API.
 //!
 //! A request either waits on its connection to the leader, or in the replicated
-//! [roster](crate::replica::rows::roster). The roster accepts requests at any node, and for a node
+//! [roster](beachdb_store::cluster::roster). The roster accepts requests at any node, and for a node
 //! that does not run yet. Both kinds take the same steps:
 //!
 //! ```text
@@ -19,8 +19,6 @@ use super::commands::{busy, check_admin_again, check_leader};
 use super::split::refusal;
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
-use crate::replica::rows::Outcome;
-use crate::replica::rows::roster::Pending;
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
@@ -33,6 +31,8 @@ use beachdb_base::{Member, Nanos, NodeId, ReplicaId};
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Refusal;
 use beachdb_raft::{self as raft, Change, Event, Raft};
+use beachdb_store::apply::Outcome;
+use beachdb_store::cluster::roster::Pending;
 use probes::Probes;
 
 mod announcements;

@@ -1,7 +1,7 @@
 //! [`History`]: how long old versions stay readable.
 //!
 //! The *floor* is a replicated sequence number
-//! ([`Replicated::floor`](crate::replica::rows::Replicated::floor)). Every node keeps all
+//! ([`Replicated::floor`](beachdb_store::apply::Replicated::floor)). Every node keeps all
 //! versions from the floor on, and for each key the newest version before it. So a read at the
 //! floor or above it works on every node, and a read below it fails on every node. The exception is
 //! a stale transaction. It may read the state just before the floor, which shows the keys of a
@@ -44,11 +44,11 @@ use super::history_budget::{Budget, CROWDED_MEASURE_EVERY_NS};
 use super::history_cuts::{CutReason, CutStatus, Cuts};
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
-use crate::replica::machine::ReadFault;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{AUTO_HISTORY_NS, DEFAULT_HISTORY_NS, MAX_RANGE_DELETES};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::JobId;
+use beachdb_store::kv::ReadFault;
 use std::collections::VecDeque;
 
 /// The floor rises at most this often within the time of the history.

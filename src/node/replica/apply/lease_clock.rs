@@ -1,4 +1,4 @@
-//! [`LeaseClock`]: the time of [leases](crate::replica::rows::leases) on this node, and the entries
+//! [`LeaseClock`]: the time of [leases](beachdb_store::lease) on this node, and the entries
 //! by which a leader advances it.
 //!
 //! ```text

@@ -25,16 +25,10 @@
 
 use crate::FatalError;
 use crate::replica::Phase;
-use crate::replica::apply::txn_facts::Decision;
 use crate::replica::core::Core;
 use crate::replica::jobs::{self, ApplyDone};
-use crate::replica::machine::Machine;
-use crate::replica::machine::ReadFault;
-use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
-use crate::replica::rows::{Judged, Outcome};
 use crate::replica::step::Step;
 use beachdb_base::access::changes_users;
-use beachdb_base::batch::BatchError;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::MAX_APPLIED_RANGE_DELETES;
@@ -48,8 +42,18 @@ use beachdb_env::Lane;
 use beachdb_raft::Persist;
 use beachdb_raft::{Entry, Role};
 use beachdb_raft::{LogStore, LogView};
+use beachdb_store::apply::judge::not_a_batch;
+use beachdb_store::apply::judge::{EntryState, Judge};
+use beachdb_store::apply::{Judged, Outcome};
+use beachdb_store::history::change_buffer::ChangeBuffer;
+use beachdb_store::kv::Machine;
+use beachdb_store::kv::ReadFault;
+use beachdb_store::kv::small_ranges::{CostlyRanges, SmallRanges};
+use beachdb_store::session::{KeptTxn, SessionOutcome};
+use beachdb_store::txn::Answers;
+use beachdb_store::txn::Decision;
+use beachdb_store::txn::decoded::DecodedTxns;
 use bytes::Bytes;
-use change_buffer::ChangeBuffer;
 use checksum::Checksum;
 use deleted_keys::DeletedKeys;
 use disk_wait::{DiskWait, Need};
@@ -57,29 +61,19 @@ use history::History;
 use history_cuts::CutReason;
 use lease_clock::LeaseClock;
 use prefetch::{ConditionStats, Prefetch};
-use small_ranges::{CostlyRanges, SmallRanges};
 use split::Splitting;
 use std::sync::Arc;
-use txn_facts::Answers;
-use txns::{EntryState, Txns};
 use user_changes::UserChanges;
 
-pub mod change_buffer;
 pub mod checksum;
-pub mod decoded;
 pub mod deleted_keys;
 pub mod disk_wait;
-pub mod dry_run;
 pub mod history;
 pub mod history_budget;
 pub mod history_cuts;
 pub mod lease_clock;
-pub mod lease_rights;
 pub mod prefetch;
-pub mod small_ranges;
 pub mod split;
-pub mod txn_facts;
-pub mod txns;
 pub mod user_changes;
 
 /// The payload bytes that are applied in one step, before the node turns to other work.
@@ -115,7 +109,7 @@ pub(crate) struct Applier {
     log_bytes_at_flush: u64,
     wait: DiskWait,
     prefetch: Prefetch,
-    txns: Txns,
+    judge: Judge,
     small_ranges: SmallRanges,
     pub costly_ranges: CostlyRanges,
     pub split: Splitting,
@@ -184,7 +178,7 @@ impl Applier {
             log_bytes_at_flush: 0,
             wait: DiskWait::default(),
             prefetch: Prefetch::default(),
-            txns: Txns::default(),
+            judge: Judge::default(),
             small_ranges: SmallRanges::default(),
             costly_ranges: CostlyRanges::default(),
             split: Splitting::default(),
@@ -202,7 +196,7 @@ impl Applier {
     /// The log gets new entries. Their keys are read while the entries are synced and replicated.
     pub fn logged(&mut self, core: &mut Core, persist: &Persist) {
         self.user_changes.logged(&persist.entries);
-        self.prefetch.note(core, &self.recent_changes, self.txns.decoded_mut(), &persist.entries);
+        self.prefetch.note(core, &self.recent_changes, self.judge.decoded_mut(), &persist.entries);
     }
 
     /// Raft has committed everything up to `through`.
@@ -297,8 +291,8 @@ impl Applier {
 
             // 1. Judge the entry by the state before it. This may need the disk, so it changes
             //    nothing, and can be repeated.
-            let batch = self.txns.decoded_mut().parse(entry.index, &entry.payload);
-            let batch = batch.map_err(|e| not_a_batch(entry, &e))?;
+            let batch = self.judge.decoded_mut().parse(entry.index, &entry.payload);
+            let batch = batch.map_err(|e| FatalError::new("apply", not_a_batch(entry, &e)))?;
             let judged = self.judge(core, now, &entries[n..], &batch);
             let judged = judged.and_then(|it| self.add_tombstones(core, now, entry, &batch, it));
             let judged = match judged {
@@ -334,7 +328,7 @@ impl Applier {
         if self.keeps_changes(core) {
             self.recent_changes.advance(core.machine.last_seq());
         }
-        self.txns.decoded_mut().release(core.machine.applied().0);
+        self.judge.decoded_mut().release(core.machine.applied().0);
         self.lease_clock.follow(core, now);
         Ok(())
     }
@@ -359,15 +353,20 @@ impl Applier {
 
         // A plain write is decided at once. The others may need a read.
         let clock_ms = || self.lease_clock.now_ms(now);
-        let state = EntryState::of(core, &self.recent_changes);
-        let read = match self.txns.judge(state, &entries[0], batch, clock_ms) {
+        let state = EntryState {
+            machine: &core.machine,
+            rows: &core.replicated,
+            recent: Some(&self.recent_changes),
+            max_tombstones: core.config.max_tombstones,
+        };
+        let read = match self.judge.judge(state, &entries[0], batch, clock_ms) {
             Ok(judged) => return Ok(judged),
             Err(read) => read,
         };
 
         // A prefetch comes first, because it serves many entries at once.
         if batch.has_conditions() {
-            self.prefetch.missed(core, &self.recent_changes, self.txns.decoded_mut(), entries);
+            self.prefetch.missed(core, &self.recent_changes, self.judge.decoded_mut(), entries);
         }
         let ahead = self.prefetch.job_for(index);
         if batch.has_conditions() {
@@ -424,7 +423,7 @@ impl Applier {
         judged: Judged,
         outcome: Outcome,
     ) -> Applied {
-        self.txns.follow_attachments(core, batch, &judged, outcome);
+        self.judge.follow_attachments(&core.replicated, batch, &judged, outcome);
         let rounds = match &judged {
             Judged::Leases(LeaseChange::Clock { renewals, .. }, _) => {
                 self.lease_clock.entry_applied(core, now, entry);
@@ -453,8 +452,8 @@ impl Applier {
         Applied { index: entry.index, term: entry.term, outcome, txn, rounds, payload }
     }
 
-    pub const fn decoded_txns_mut(&mut self) -> &mut decoded::DecodedTxns {
-        self.txns.decoded_mut()
+    pub const fn decoded_txns_mut(&mut self) -> &mut DecodedTxns {
+        self.judge.decoded_mut()
     }
 
     /// Takes the result of the job `id`. Returns the entries with which apply continues.
@@ -508,7 +507,7 @@ impl Applier {
         entries: Vec<Entry>,
     ) -> Option<Vec<Entry>> {
         match answers {
-            Ok(answers) => self.txns.add_answers(answers),
+            Ok(answers) => self.judge.add_answers(answers),
             Err(fault) => {
                 // A retry changes nothing, so it needs no outcome to be applied.
                 let Entry { index, payload, .. } = &entries[0];
@@ -519,7 +518,7 @@ impl Applier {
                     return None;
                 }
                 core.read_faults.met(now, &fault.to_string());
-                self.txns.unreadable_retry = *index;
+                self.judge.unreadable_retry = *index;
             }
         }
         Some(entries)
@@ -584,7 +583,7 @@ impl Applier {
         // Everything that was read or derived from the old state is now invalid.
         self.wait = DiskWait::default();
         self.checksum = Checksum::new(index, core.machine.last_seq());
-        self.txns.installed();
+        self.judge.installed();
         self.small_ranges = SmallRanges::default();
         self.begin_history(core);
         self.lease_clock.installed(core, now);
@@ -742,7 +741,7 @@ impl Applier {
     }
 
     pub const fn condition_stats(&self) -> ConditionStats {
-        let (judged, failed) = self.txns.conditions;
+        let (judged, failed) = self.judge.conditions;
         ConditionStats { judged, failed, ..self.prefetch.stats }
     }
 }
@@ -750,13 +749,4 @@ impl Applier {
 /// Whether apply pauses until compaction has applied some range deletes.
 pub(crate) fn has_too_many_range_deletes(machine: &Machine) -> bool {
     machine.range_deletes() > MAX_APPLIED_RANGE_DELETES
-}
-
-fn not_a_batch(entry: &Entry, error: &BatchError) -> FatalError {
-    let what = std::io::Error::other(format!(
-        "entry {} of term {} is not a batch ({error}): it was written by a newer beachd, or \
-         damaged in memory; open the directory with the version that wrote it",
-        entry.index, entry.term
-    ));
-    FatalError::new("apply", what)
 }

@@ -15,8 +15,6 @@
 //!
 //! An unreadable key is left out. It stops only the entry that turns out to need it.
 
-use super::change_buffer::ChangeBuffer;
-use super::decoded::DecodedTxns;
 use crate::replica::core::Core;
 use crate::replica::jobs::{self, ApplyDone};
 use beachdb_base::LogIndex;
@@ -25,6 +23,8 @@ use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_engine::{AheadKey, Get, TableVersions};
 use beachdb_env::{JobId, Lane};
 use beachdb_raft::Entry;
+use beachdb_store::history::change_buffer::ChangeBuffer;
+use beachdb_store::txn::decoded::DecodedTxns;
 use std::collections::VecDeque;
 
 /// Most keys of one job. The disk gets all of their reads at once.

@@ -420,8 +420,10 @@ fn import_outweighs_a_token_only_with_the_same_source_and_list() {
 fn node_before_0_5_0_is_refused_but_its_claim_counts() {
     let (me, node) = receiver(Founding, false);
     let claim = call(THEIRS, 1, Call::Claim);
-    let of_0_5_0 =
-        PeerHello { features: claim.features & !crate::types::RULE_FEATURES, ..claim.clone() };
+    let of_0_5_0 = PeerHello {
+        features: claim.features & !beachdb_store::features::RULE_FEATURES,
+        ..claim.clone()
+    };
     let accepted = judge(&me, &node, &of_0_5_0);
     assert!(accepted.answer.is_ok() && matches!(accepted.report, Some(Report::Claimed { .. })));
 

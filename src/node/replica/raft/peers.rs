@@ -1,12 +1,13 @@
 //! [`Peers`]: what this node knows of the other nodes: their addresses and their features.
 
 use crate::replica::core::Core;
-use crate::types::{PeerFacts, RULE_FEATURES};
+use crate::types::PeerFacts;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{Member, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_raft::Raft;
+use beachdb_store::features::RULE_FEATURES;
 use std::collections::BTreeMap;
 
 /// The retry delay for a client that found no leader: about the duration of an election.

@@ -37,7 +37,6 @@
 use super::log_retention::LogRetention;
 use crate::replica::core::Core;
 use crate::replica::jobs::{self, Done};
-use crate::replica::machine::SnapshotSource;
 use crate::replica::pace::{Meter, Pace};
 use crate::replica::step::Step;
 use beachdb_base::backoff::Backoff;
@@ -50,6 +49,7 @@ use beachdb_proto::documents::{TransferStatus, WaitingStatus};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotOutcome, SnapshotReply};
 use beachdb_raft::{FollowerStatus, ProgressState, Role};
+use beachdb_store::kv::SnapshotSource;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -18,7 +18,6 @@
 
 use crate::Action;
 use crate::replica::Replica;
-use crate::replica::rows::regions::cross_region;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;
@@ -27,6 +26,7 @@ use beachdb_base::region::{Misplaced, Region};
 use beachdb_base::{LogIndex, RegionId, SequenceNumber};
 use beachdb_proto::{Command, Operation, Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, RegionsReply, Response};
+use beachdb_store::apply::regions::cross_region;
 use std::collections::BTreeSet;
 
 /// The connections that have sent REGIONS.

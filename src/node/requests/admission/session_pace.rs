@@ -1,7 +1,7 @@
 //! [`SessionPace`]: how many sessions a user may begin. Each new session may evict another
 //! session of the same user. Without a limit, one client could quickly evict the sessions of this
 //! user's other clients. Other users are protected by their
-//! [shares](crate::replica::rows::session_shares).
+//! [shares](beachdb_store::session::shares).
 //!
 //! Each user has a token bucket, stored as the time at which it is full again. So no user waits
 //! because of another one. All clients without a login share one bucket, and a connection may take

@@ -5,7 +5,6 @@
 //! leases. So one such read runs at a time, and at most one begins in a turn.
 
 use super::{LeaseQuery, lease_info};
-use crate::replica::apply::txn_facts::{Step, TxnFacts};
 use crate::requests::admission::access;
 use crate::requests::context::Context;
 use crate::requests::gates::{self, Gate};
@@ -18,6 +17,7 @@ use beachdb_base::LeaseId;
 use beachdb_base::limits::{MAX_REQUEST_LEASES, READ_TURN_BYTES};
 use beachdb_env::Lane;
 use beachdb_proto::{ErrorCode, LeaseReply, Refusal, Response};
+use beachdb_store::txn::{Step, TxnFacts};
 use std::rc::Rc;
 
 /// Serves a read of leases from what is applied now.

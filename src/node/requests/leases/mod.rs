@@ -9,14 +9,12 @@
 //! A lease belongs to the user who was granted it. Only this user and admins may attach keys to it,
 //! renew it, revoke it, and see it. So another user cannot delete its keys through it, or keep them
 //! alive. In etcd's API, a user who may read one of its keys also sees its TTL. For a lease without
-//! an owner, the apply step [checks the keys](crate::replica::apply::lease_rights).
+//! an owner, the apply step [checks the keys](beachdb_store::lease::rights).
 
 use crate::NodeConfig;
-use crate::replica::rows::leases::{Lease, LeaseRefusal};
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access::Caller;
 use crate::requests::context::Context;
-use crate::types::RULE_FEATURES;
 use beachdb_base::LeaseId;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
@@ -24,6 +22,8 @@ use beachdb_base::lease::{self, ID_BASES, LeaseChange};
 use beachdb_base::txn::Txn;
 use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo};
+use beachdb_store::features::RULE_FEATURES;
+use beachdb_store::lease::{Lease, LeaseRefusal};
 
 pub mod listings;
 pub mod renewals;

@@ -15,7 +15,6 @@
 
 use super::failed;
 use super::size::ReadSize;
-use crate::replica::machine::DiskRead;
 use crate::requests::admission::fair_queue::{FairQueue, Requester, Room};
 use crate::requests::context::Context;
 use crate::requests::table::{Slot, State};
@@ -24,6 +23,7 @@ use beachdb_base::Nanos;
 use beachdb_base::trace::Stage;
 use beachdb_env::Lane;
 use beachdb_proto::{Opcode, Refusal};
+use beachdb_store::kv::DiskRead;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -3,7 +3,6 @@
 use super::size::ReadSize;
 use super::snapshot::Snapshot;
 use super::{ReadWork, check_again, disk, failed};
-use crate::replica::machine::{DiskRead, Lookup, ReadFault, Versioned};
 use crate::requests::context::Context;
 use crate::requests::gates::{self, Gate, STEP_BYTES};
 use crate::requests::table::{Slot, Ticket};
@@ -11,6 +10,7 @@ use crate::requests::tasks::{self, with};
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::MAX_MULTI_GET_BYTES;
 use beachdb_proto::{ErrorCode, MultiGetReply, Refusal, Response};
+use beachdb_store::kv::{DiskRead, Lookup, ReadFault, Versioned};
 use std::rc::Rc;
 
 /// Gets are classified only while at least this many reads wait for the disk.

@@ -5,11 +5,11 @@
 //! A range consists of *parts*, because it skips the reserved keys. In a transaction, the parts
 //! may also show different states.
 
-use crate::replica::machine::SliceRange;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
 use beachdb_base::txn::ReadPart;
+use beachdb_store::kv::SliceRange;
 use std::collections::VecDeque;
 
 #[derive(Debug, Default)]

@@ -7,7 +7,6 @@
 use super::pager::Pager;
 use super::size::ReadSize;
 use super::snapshot::Snapshot;
-use crate::replica::machine::SliceRange;
 use crate::requests::gates::{self, Gate, STEP_BYTES};
 use crate::requests::table::Slot;
 use crate::requests::tasks::with;
@@ -17,6 +16,7 @@ use beachdb_base::region::{self, Region, RegionMap};
 use beachdb_base::trace::Stage;
 use beachdb_engine::ReadExtent;
 use beachdb_proto::{Refusal, Response, ScanReply, ScanRequest};
+use beachdb_store::kv::SliceRange;
 
 /// The most entries that the scans of one turn read on the event loop from cached sstable blocks.
 /// Jobs read the other entries.

@@ -4,11 +4,11 @@
 
 use super::ReadWork;
 use super::scans::ScanPlan;
-use crate::replica::machine::Machine;
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::SMALL_READ_BYTES;
 use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_engine::ReadExtent;
+use beachdb_store::kv::Machine;
 
 /// A read is large from this estimate on.
 const LARGE_BYTES: usize = 512 << 10;

@@ -2,7 +2,6 @@
 
 use super::wire_snapshots::WireSnapshots;
 use super::{disk, failed};
-use crate::replica::machine::{Lookup, ReadFault, Slice, SliceRange};
 use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
 use crate::requests::gates::{self, STEP_BYTES};
@@ -11,6 +10,7 @@ use crate::requests::tasks::with;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{Effect, ErrorCode, Refusal};
+use beachdb_store::kv::{Lookup, ReadFault, Slice, SliceRange};
 
 /// What keeps a state readable for a task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,6 +1,5 @@
 //! Admits a transaction as a read if it has no changes, and otherwise as a write.
 
-use crate::replica::apply::decoded::DecodedTxn;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::Claim;
 use crate::requests::context::Context;
@@ -11,6 +10,7 @@ use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_TXN_READS};
 use beachdb_proto::{Effect, ErrorCode};
 use beachdb_proto::{Refusal, TxnCommand};
+use beachdb_store::txn::decoded::DecodedTxn;
 
 pub(crate) fn admit(
     cx: &mut Context,

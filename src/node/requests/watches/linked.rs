@@ -4,10 +4,10 @@
 //! order, and looks up only the first change of each. A lagging watch then takes its replies from
 //! the result. It needs further jobs only for the states that exceed the search's limits.
 
-use crate::replica::machine::ReadFault;
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_engine::{EngineError, VersionedValue};
+use beachdb_store::kv::ReadFault;
 use bytes::Bytes;
 
 /// Gets a key at a sequence number. Blocks on the disk.

@@ -37,7 +37,6 @@
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
 use crate::replica::Phase;
-use crate::replica::machine::{Lookup, ReadFault};
 use crate::requests::admission::Arrival;
 use crate::requests::admission::Claim;
 use crate::requests::admission::fair_queue::FairQueue;
@@ -61,6 +60,7 @@ use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{self as proto, ErrorCode, Response};
 use beachdb_proto::{Refusal, WatchCommand};
+use beachdb_store::kv::{Lookup, ReadFault};
 use catch_up::CatchUp;
 use linked::LinkedChanges;
 use pacing::Pacing;

@@ -20,14 +20,14 @@ use super::Watch;
 use super::linked::LinkedChanges;
 use super::recent_values::{ChangeId, MAX_VALUE_BYTES, Outcome, RecentValues};
 use crate::Origin;
-use crate::replica::apply::change_buffer::ChangeBuffer;
-use crate::replica::machine::Machine;
-use crate::replica::machine::{DiskRead, Lookup, ReadFault};
 use crate::requests::context::Context;
 use crate::requests::tasks::Promise;
 use beachdb_base::Nanos;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_env::Lane;
+use beachdb_store::history::change_buffer::ChangeBuffer;
+use beachdb_store::kv::Machine;
+use beachdb_store::kv::{DiskRead, Lookup, ReadFault};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 

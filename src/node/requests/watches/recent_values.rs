@@ -8,9 +8,9 @@
 //! - A value stays until [`GENERATION_BYTES`] of others were added, or for [`GENERATION_NS`]. The
 //!   result of one job is smaller, so the first watch that has waited for it finds its values.
 
-use crate::replica::machine::ReadFault;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_engine::VersionedValue;
+use beachdb_store::kv::ReadFault;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

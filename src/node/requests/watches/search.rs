@@ -3,14 +3,14 @@
 use super::linked::LinkedChanges;
 use super::ranges::KeyRange;
 use super::searches::Size;
-use crate::replica::machine::Machine;
-use crate::replica::machine::{DiskRead, Lookup, ReadFault, Slice, SliceRange};
 use crate::requests::context::Context;
 use crate::requests::tasks::Promise;
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::ChangesOf;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_env::Lane;
+use beachdb_store::kv::Machine;
+use beachdb_store::kv::{DiskRead, Lookup, ReadFault, Slice, SliceRange};
 
 /// A search collects at most this fraction of the capacity of the buffer of recent changes. That is
 /// enough for several replies, because a search may have to read whole sstables.

@@ -16,8 +16,8 @@
 use super::Watch;
 use super::ranges::Ranges;
 use crate::Origin;
-use crate::replica::apply::change_buffer::ChangeBuffer;
 use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_store::history::change_buffer::ChangeBuffer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 

@@ -11,7 +11,6 @@ use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::rooms::Shortage;
-use crate::types::RULE_FEATURES;
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
@@ -19,6 +18,7 @@ use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
 use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode};
+use beachdb_store::features::RULE_FEATURES;
 
 /// About the time until the followers report their room again.
 const ROOM_RETRY_MS: u32 = 100;

@@ -13,7 +13,6 @@
 
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
-use crate::replica::rows::Outcome;
 use crate::replica::session_offset::begins_session;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
 use crate::requests::admission::Claim;
@@ -33,6 +32,7 @@ use beachdb_raft::LogStore;
 use beachdb_raft::LogView;
 use beachdb_raft::message::Proposal;
 use beachdb_raft::message::ProposalReply;
+use beachdb_store::apply::Outcome;
 use checks::Backlog;
 use forwarding::Forwarding;
 use held::Held;

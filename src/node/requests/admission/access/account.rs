@@ -1,10 +1,10 @@
 //! [`Account`]: the keys that a user may use, by the user's own grants and by those of the user's
 //! roles.
 
-use crate::replica::rows::roles::{Permissions, Roles, ends_within};
 use beachdb_base::access::{Rights, User};
 use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::prefix_end;
+use beachdb_store::user::roles::{Permissions, Roles, ends_within};
 use std::borrow::Cow;
 
 /// A user with the cluster's roles. Its checks ignore whether the user is an admin.

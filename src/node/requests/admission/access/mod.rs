@@ -30,7 +30,6 @@
 use super::Arrival;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
-use crate::replica::rows::users::{Known, Users};
 use crate::requests::admission::BusyReason;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::context::{Context, retry_elsewhere};
@@ -48,6 +47,7 @@ use beachdb_proto::{
     AuthRequest, ErrorCode, LeaseRequest, Opcode, Response, ScanRange, TraceRequest, text,
 };
 use beachdb_proto::{Command, Operation, Refusal, Subject};
+use beachdb_store::user::{Known, Users};
 use std::collections::BTreeMap;
 
 mod account;
