@@ -141,6 +141,22 @@ pub fn quoted_cell(text: &str) -> String {
     format!("\"{guard}{}\"", text.replace('"', "\"\""))
 }
 
+/// The reader would replace or trim such a name, so an apostrophe goes before it.
+fn name_needs_guard(name: &str) -> bool {
+    let rest = name.trim_start_matches('\'');
+    rest.is_empty() || rest.trim() != rest
+}
+
+/// The name of a column as it is written in the header.
+pub fn guarded_name(name: &str) -> Cow<'_, str> {
+    if name_needs_guard(name) { format!("'{name}").into() } else { name.into() }
+}
+
+/// The exact name of a column, if the header has guarded it.
+pub fn unguarded_name(written: &str) -> Option<&str> {
+    written.strip_prefix('\'').filter(|name| name_needs_guard(name))
+}
+
 /// Text as a cell of a typed column.
 pub fn typed_text_cell(text: &str) -> String {
     if looks_like_container(text) { quoted_cell(&format!("'{text}")) } else { quoted_cell(text) }

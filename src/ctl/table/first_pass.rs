@@ -186,6 +186,11 @@ impl<'a> Survey<'a> {
                 && !evidence.is_not_typed
                 && (evidence.has_typed_quotes || !csv::needs_quotes(&column.name, separator));
             if is_typed {
+                if csv::needs_quotes(&column.name, separator) {
+                    let name = &column.name;
+                    let remark = format!("each cell of column {name:?} has its own JSON type");
+                    self.summary.remarks.push(remark + "; to keep the text, use --text");
+                }
                 self.sheet.set_type(index, ColumnType::Typed);
             } else if !self.sheet.has_marks || !evidence.has_needless_quotes {
                 open.push(index);

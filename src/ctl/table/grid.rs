@@ -56,7 +56,7 @@ impl Kinds {
                 Some(known) if *known != kind => *known = Kind::Typed,
                 Some(_) => {}
                 // A name with quotes looks like that of a typed column.
-                None if csv::text_cell(name) != name || name.trim() != name => {
+                None if csv::text_cell(name) != name || csv::guarded_name(name) != name => {
                     self.0.insert(name.into(), Kind::Typed);
                 }
                 None => drop(self.0.insert(name.into(), kind)),
@@ -93,7 +93,7 @@ impl<'a> Grid<'a> {
     /// Writes the names of the columns.
     pub fn write_header(&self, out: &mut impl Write) -> io::Result<()> {
         let name = |(name, kind): (&String, &Option<Kind>)| match kind {
-            Some(Kind::Typed) => self.text(name, csv::quoted_cell),
+            Some(Kind::Typed) => self.text(name, |it| csv::quoted_cell(&csv::guarded_name(it))),
             _ => self.text(name, plain_cell),
         };
         self.write_line(out, self.names.iter().zip(&self.kinds).map(name))

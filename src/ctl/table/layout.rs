@@ -27,6 +27,7 @@ pub struct Layout {
     pub separator: char,
     /// For each column, whether its name has the quotes of a [typed](super::csv) column.
     pub typed: Vec<bool>,
+    row_mark: Option<RowMark>,
     /// The header has a name without quotes.
     pub has_plain_name: bool,
     /// The line and the cells of the header, if the file has one.
@@ -55,6 +56,12 @@ struct Candidate {
 }
 
 impl Candidate {
+    /// Each cell, and whether it has needless quotes.
+    fn marked(&self) -> impl Iterator<Item = (&str, bool)> {
+        let is_needless = |text| !csv::needs_quotes(text, self.separator);
+        self.quoted_cells().map(move |(text, quoted)| (text, quoted && is_needless(text)))
+    }
+
     /// Each cell, and whether it is in quotes.
     fn quoted_cells(&self) -> impl Iterator<Item = (&str, bool)> + Clone {
         self.cells.iter().map(String::as_str).zip(self.quoted.iter().copied())
@@ -108,10 +115,10 @@ impl Layout {
         let is_there = |name: &String| cells.iter().any(|cell| same_name(cell.text, name));
         let is_marked = || {
             let quoted = cells.iter().map(|cell| (cell.text, cell.is_quoted));
-            is_marked_as_row(table, &self.typed, quoted)
+            self.row_mark.is_some_and(|mark| mark.is_on(table, quoted))
         };
-        match names().all(is_there) && names().nth(1).is_some() && !is_marked() {
-            true if same_names(header, cells) => Ok(true),
+        match names().all(is_there) && names().nth(1).is_some() {
+            true if same_names(header, cells) => Ok(!is_marked()),
             true => Err(
                 "the header is repeated with different columns; split the file here, and load each file separately",
             ),
@@ -190,7 +197,9 @@ impl Head<'_> {
             if same_names(&header.cells, &rival.cells)
                 || is_in_a_cell(header, rival, records)
                 || fits(header, rival)
-                    && is_marked_as_row(self.table, self.marks(header), rival.quoted_cells())
+                    && self
+                        .row_mark(header)
+                        .is_some_and(|mark| mark.is_on(self.table, rival.quoted_cells()))
             {
                 continue;
             }
@@ -246,11 +255,11 @@ impl Head<'_> {
         is_key_name(self.table, name)
     }
 
-    /// For each name of a header, whether it has quotes. Many writers put quotes around all names,
-    /// so the result is empty unless a part of the key has none.
-    fn marks<'c>(&self, header: &'c Candidate) -> &'c [bool] {
-        let has_marks = header.quoted_cells().any(|(name, quoted)| self.is_key(name) && !quoted);
-        if has_marks { &header.quoted } else { &[] }
+    /// How `table scan` would have marked a row that names the key, if it has written this header.
+    fn row_mark(&self, header: &Candidate) -> Option<RowMark> {
+        let mut cells = header.quoted_cells();
+        let has_plain_key = cells.any(|(name, quoted)| self.is_key(name) && !quoted);
+        has_plain_key.then(|| RowMark { has_typed_column: header.marked().any(|(_, is)| is) })
     }
 
     /// Whether `rival` has a number where `header` names the key, as in `2,ID,Boise`.
@@ -310,17 +319,18 @@ impl Head<'_> {
                 format!("the lines above line {header} are skipped, such as {line}")
             });
         }
-        let marks = if is_header { self.marks(top) } else { &[] };
-        // A marked name is exact, even if it is empty.
-        let exact = if self.args.columns.is_empty() { marks } else { &[] };
+        // Many writers put quotes around all names, so that marks nothing.
+        let has_marks =
+            is_header && top.marked().any(|(name, marked)| self.is_key(name) && !marked);
         Ok(Layout {
             separator: top.separator,
-            typed: marks.to_vec(),
+            typed: if has_marks { top.quoted.clone() } else { Vec::new() },
+            row_mark: self.row_mark(top),
             has_plain_name: is_header && top.has_plain_cell,
             header: is_header.then(|| (top.line + 1, top.cells.clone())),
             first_row_line: 1 + if is_header { top.end } else { top.line } as u64,
-            names: self.column_names(names, exact)?,
-            width: width(names).max(exact.iter().rposition(|is| *is).map_or(0, |last| last + 1)),
+            names: self.column_names(names, has_marks && self.args.columns.is_empty())?,
+            width: width(names),
             remarks,
         })
     }
@@ -328,10 +338,12 @@ impl Head<'_> {
     fn column_names(
         &self,
         written: &[String],
-        exact: &[bool],
+        has_marks: bool,
     ) -> Result<Vec<Option<String>>, String> {
         let name = |(at, name): (usize, &String)| match name.trim() {
-            _ if exact.get(at) == Some(&true) => Some(name.clone()),
+            _ if let Some(exact) = csv::unguarded_name(name).filter(|_| has_marks) => {
+                Some(exact.to_owned())
+            }
             "" => Some(format!("column_{}", at + 1)),
             SKIPPED if !self.args.columns.is_empty() => None,
             name => Some(name.to_owned()),
@@ -374,17 +386,23 @@ pub fn is_key_name(table: &Table, text: &str) -> bool {
     table.key().iter().any(|part| same_name(text, &part.name))
 }
 
-/// Whether `table scan` has quoted the names of the key in a record, to tell it from the header
-/// with these `marks`. The header of a file from another writer has quotes around all names or
-/// none.
-fn is_marked_as_row<'a>(
-    table: &Table,
-    marks: &[bool],
-    mut cells: impl Iterator<Item = (&'a str, bool)> + Clone,
-) -> bool {
-    !marks.is_empty()
-        && cells.clone().all(|(text, is_quoted)| is_quoted || !is_key_name(table, text))
-        && (marks.contains(&true) || cells.any(|(text, is_quoted)| !is_quoted && !text.is_empty()))
+/// `table scan` tells a row from the header by quotes around the names of the key.
+#[derive(Clone, Copy)]
+struct RowMark {
+    /// The header has quotes that only `table scan` writes.
+    has_typed_column: bool,
+}
+
+impl RowMark {
+    /// Whether a record has the mark. Another writer's header may have quotes around all names.
+    fn is_on<'a>(
+        self,
+        table: &Table,
+        mut cells: impl Iterator<Item = (&'a str, bool)> + Clone,
+    ) -> bool {
+        cells.clone().all(|(text, is_quoted)| is_quoted || !is_key_name(table, text))
+            && (self.has_typed_column || cells.any(|(text, quoted)| !quoted && !text.is_empty()))
+    }
 }
 
 /// The first of the records with the most cells.

@@ -340,6 +340,8 @@ fn surprises_are_reported() {
         ("Report\nk,v\na,1\n", "the lines above line 2 are skipped"),
         ("k,v\na,1\nK,V\nb,2\n", "line 3 repeats the header"),
         ("k,v\na,1\n\"k\",\"v\"\nb,2\n", "line 3 repeats the header"),
+        ("k,\"a, b\"\nx,1\n\"k\",\"a, b\"\n", "line 3 repeats the header"),
+        ("k,\"a, b\"\nx,[1]\n", "its own JSON type"),
         ("k,v\na,17", "check that the file is complete"),
         ("k,v\n", "the file has no rows"),
         ("k,v\na,\"\nb,\"\n", "a quote in line 2 joins several lines to \"\\nb,\""),
@@ -498,9 +500,17 @@ fn written_csv_loads_back_with_the_same_types() {
 }
 
 #[test]
+fn quotes_of_other_writers_do_not_change_names() {
+    let (rows, _) = read_with("k", b"\"\",k,\"v\n\",\"\",\"\"\n1,a,2\n", "").unwrap();
+    assert_eq!(rows, [r#"{"k": "a", "column_1": 1, "v": 2}"#]);
+    let swapped = read_with("k", b"k,\"v\"\na,1\nb,2\n\"v\",\"k\"\n3,c\n", "").unwrap_err();
+    assert!(swapped.contains("repeated with different columns"), "{swapped}");
+}
+
+#[test]
 fn written_csv_loads_back_with_any_names() {
-    for name in ["v", "", " v ", "\u{a0}v", "a,b", "a;b", "=v"] {
-        let own = format!("\"{name}\"");
+    for name in ["v", "", " v ", "\u{a0}v", "a,b", "a;b", "=v", "'", " =v"] {
+        let own = if name == "a,b" { "7".into() } else { format!("\"{name}\"") };
         for pair in [["5", "6"], ["5", r#""x""#], [r#"{"a":1}"#, "5"], [&own, r#""k""#]] {
             assert_loads_back(name, [("k", pair[0]), ("\u{feff}b", pair[1])]);
             assert_loads_back(name, [("K", pair[0]), ("k", pair[1])]);
