@@ -68,7 +68,7 @@ const WORLD: [(&str, &[&str], &str, bool); 18] = [
 const TERMINAL_CRATES: [&str; 3] = ["src/ctl", "src/demo", "src/terminal"];
 
 /// The owners inside of `node`, the lowest first: each uses only those before it.
-const NODE_OWNERS: [&str; 5] = ["replica", "requests", "cluster", "node", "directory"];
+const NODE_OWNERS: [&str; 5] = ["replica", "requests", "cluster", "events", "directory"];
 
 /// Types that hold many features, each with the only file that may implement it. A method in
 /// another file would reach the state of all those features.

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //! directory/  opens the data directory; checks, restores, or repairs that of a stopped node
-//! node/       routes events to their owners
+//! events/     routes commands and events to their owners
 //! cluster/    formation, members, transfers of leadership, splits, checkpoints, checks of files
 //! requests/   requests of clients: admission, throttling, reads, writes, deadlines, replies
 //! replica/    Raft, the log, the state machine, apply, sessions, snapshots, log retention, space
@@ -60,10 +60,10 @@
 mod cluster;
 mod config;
 mod directory;
+mod events;
 mod figures;
 mod identity;
 mod last_syncs;
-mod node;
 mod replica;
 mod requests;
 mod status;
@@ -120,11 +120,11 @@ pub use directory::rejoin::{RejoinError, Rejoined, Stated, rejoin};
 pub use directory::restore::{RestoreError, RestoreOptions, RestorePlan, Restored, restore};
 pub use directory::seed::Seed;
 pub use directory::verify::{DirKind, VerifyError, verify_dir};
+pub use events::Node;
 pub use figures::{Figures, Outcomes, Recent, Tally};
 pub use identity::stored_identity;
 pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, is_cluster_id};
 pub use identity::{ETCD_BLOCKER, has_data_besides};
-pub use node::Node;
 pub use replica::apply::ReplayStatus;
 pub use replica::apply::history_cuts::{CutReason, CutStatus};
 pub use replica::apply::prefetch::ConditionStats;
@@ -134,7 +134,7 @@ pub use replica::neighbors::{Neighbors, RegionVersion};
 pub use replica::raft::outbox::PeerCounters;
 pub use replica::snapshots::receive::SnapshotReceiveCounters;
 pub use replica::snapshots::send::SnapshotSendCounters;
-pub use replica::{descent, handshake};
+pub use replica::{handshake, lineage};
 pub use requests::admission::service_rate::ServiceRate;
 pub use requests::admission::{BusyCounts, QueueStatus, RequestCounters};
 pub use status::{

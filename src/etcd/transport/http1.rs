@@ -58,7 +58,7 @@ pub(super) struct Http1 {
     content_type: &'static str,
     reading: Reading,
     writing: Writing,
-    /// SendBuffer that belongs to no call: `100 Continue`, or a refusal.
+    /// Output that belongs to no call: `100 Continue`, or a refusal.
     own: Vec<u8>,
     /// The client uses HTTP/1.0, which has no chunks.
     is_old: bool,

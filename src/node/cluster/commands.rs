@@ -54,3 +54,8 @@ pub(super) fn done(cx: &Context) -> Response {
 pub(super) fn busy(cx: &mut Context, why: &str) -> Refusal {
     cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, why)
 }
+
+/// A command that cannot be carried out.
+pub(super) fn refusal(message: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message)
+}

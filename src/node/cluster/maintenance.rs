@@ -28,7 +28,7 @@
 
 use super::backup::flushed;
 use super::commands;
-use super::split::refusal;
+use super::commands::refusal;
 use crate::identity;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;

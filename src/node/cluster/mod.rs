@@ -206,7 +206,7 @@ impl Cluster {
             }
             RegionRequest::Reserve(above) => KeysChange::Reserve(above),
             RegionRequest::Locate(record) => KeysChange::Locate(
-                Region::decode(record).map_err(|e| split::refusal(e.to_string()))?,
+                Region::decode(record).map_err(|e| commands::refusal(e.to_string()))?,
             ),
         };
         // These two need no preparation, so they are writes like any other.

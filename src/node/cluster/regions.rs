@@ -5,8 +5,8 @@
 //! usual, has the old replica *drop* itself, and has the other regions *locate* the new addresses.
 //! Each step can be repeated.
 
+use super::commands::refusal;
 use super::commands::{self, busy};
-use super::split::refusal;
 use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;

@@ -23,6 +23,7 @@
 
 use super::commands::busy;
 use super::commands::check_admin_again;
+use super::commands::refusal;
 use super::maintenance::Maintenance;
 use crate::identity::is_cluster_id;
 use crate::replica::Phase;
@@ -42,7 +43,7 @@ use beachdb_base::{
     Term,
 };
 use beachdb_env::{IoResult, Lane};
-use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
+use beachdb_proto::{ErrorCode, Opcode, Response, text};
 use beachdb_proto::{Refusal, Reply};
 use beachdb_raft as raft;
 use beachdb_raft::LogView;
@@ -144,10 +145,6 @@ impl SplitRequest {
             }
         };
     }
-}
-
-pub(super) fn refusal(message: impl Into<String>) -> Refusal {
-    Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message)
 }
 
 fn written_by_txn(key: &[u8]) -> Refusal {

@@ -12,7 +12,7 @@
 use super::Cluster;
 use super::inquiry::{self, Inquiry};
 use crate::NodeState;
-use crate::replica::descent::{self, Kinship};
+use crate::replica::lineage::{self, Kinship};
 use crate::replica::{Phase, Replica};
 use crate::requests::context::Context;
 use beachdb_base::{ClusterUid, Member, NodeId, ReplicaId};
@@ -46,8 +46,8 @@ fn relation(
     // The mark names one member, which the other backup may lack. So the restored node also
     // compares all members of its own backup.
     let source = replicas(&survey.source);
-    let kinship = descent::of_cluster(replica.cluster_uid(), &source)
-        .max(descent::of_members(&replicas(inquiry.source()), &source));
+    let kinship = lineage::of_cluster(replica.cluster_uid(), &source)
+        .max(lineage::of_members(&replicas(inquiry.source()), &source));
     let needed = if has_other_token { Kinship::ByReplica } else { Kinship::ByNumber };
 
     if source.is_empty() {

@@ -317,7 +317,7 @@ fn conflict_sends_nothing_to_an_old_learner() {
 #[test]
 fn late_refusal_spares_a_node_that_has_added_members_since() {
     let (mut cluster, _) = Cluster::with_leader(1, |_| {});
-    let since = cluster.node(1).remarks(NodeId(2)).alone_since.unwrap();
+    let since = cluster.node(1).extensions(NodeId(2)).alone_since.unwrap();
     grow(&mut cluster, 1, 2, 0);
 
     let now = cluster.now();
@@ -329,7 +329,7 @@ fn late_refusal_spares_a_node_that_has_added_members_since() {
 #[test]
 fn only_voter_remembers_the_last_change_of_voters() {
     let (mut cluster, _) = Cluster::with_leader(1, tiny);
-    let since = |cluster: &Cluster| cluster.node(1).remarks(NodeId(2)).voters_since;
+    let since = |cluster: &Cluster| cluster.node(1).extensions(NodeId(2)).voters_since;
     let remove_and_forget = |cluster: &mut Cluster, node| {
         cluster.admin(1, Admin::Remove(NodeId(node))).unwrap();
         cluster.crash(node, CrashKind::Process);
@@ -361,7 +361,8 @@ fn only_voter_remembers_the_last_change_of_voters() {
 
 /// A member refuses the present HELLO of this node.
 fn refuse_as_outdated(cluster: &mut Cluster, node: u64) {
-    let (now, since) = (cluster.now(), cluster.node(node).remarks(NodeId(2)).alone_since.unwrap());
+    let (now, since) =
+        (cluster.now(), cluster.node(node).extensions(NodeId(2)).alone_since.unwrap());
     cluster.driver(node).node.refused_as_outdated(now, since);
 }
 

@@ -9,7 +9,7 @@ use super::import::rewind;
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
 use crate::region_dir;
-use crate::replica::descent;
+use crate::replica::lineage;
 use beachdb_base::backup::{self, RegionHead, Section};
 use beachdb_base::timeline::Choice;
 use beachdb_base::{ClusterUid, RegionId};
@@ -152,7 +152,7 @@ fn plan_of(
         data_dir: region_dir(&first.data_dir, region),
         cluster_id: region.name(&first.cluster_id),
         incarnation: random.next_u64(),
-        cluster: descent::descendant(ClusterUid::drawn(random.next_u64()), source),
+        cluster: lineage::descendant(ClusterUid::drawn(random.next_u64()), source),
         peer_address: address(&first.peer_address)?,
         client_address: address(&first.client_address)?,
         ..first.clone()

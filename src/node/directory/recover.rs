@@ -50,9 +50,9 @@ use crate::directory::rejoin::{DAMAGED, has_data};
 use crate::directory::renumber::{Renumbering, UncommittedTail, put_if_unchanged};
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
-use crate::replica::descent;
 use crate::replica::disk::moved_keys::{self, MovedKey, MovedKeys};
 use crate::replica::disk::region_dirs::append_entries;
+use crate::replica::lineage;
 use crate::{Identity, IdentityError, Replicated};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{
@@ -391,7 +391,7 @@ impl Recovery {
     #[must_use]
     pub fn with_descent(mut self) -> Self {
         if !self.logged {
-            self.plan.cluster = descent::descendant(self.plan.cluster, self.plan.old_members());
+            self.plan.cluster = lineage::descendant(self.plan.cluster, self.plan.old_members());
         }
         self
     }

@@ -30,13 +30,13 @@
 //!   effect.
 
 mod expectations;
-mod remarks;
+mod extensions;
 
 pub use expectations::Expectations;
 pub(crate) use expectations::hash_of;
-pub use remarks::{Flags, Remarks};
+pub use extensions::{Flags, HelloExtensions};
 
-use super::descent::{self, Kinship};
+use super::lineage::{self, Kinship};
 use crate::{BASELINE_FEATURES, NodeState, PeerFacts};
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, NodeId, ReplicaId};
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
@@ -92,7 +92,7 @@ pub struct Receiver {
     pub committed: (LogIndex, Vec<NodeId>),
     /// The replicas whose removal it has applied.
     pub removed: Vec<ReplicaId>,
-    /// As in [`Remarks`], if it is the only voter itself.
+    /// As in [`HelloExtensions`], if it is the only voter itself.
     pub voters_since: Option<LogIndex>,
     /// This process has recently founded or formed its cluster.
     pub is_new: bool,
@@ -181,7 +181,7 @@ pub struct Verdict {
     pub answer: Result<(), ErrorReply>,
 }
 
-/// The HELLO of a node that expects to reach `wanted`. It adds its settings to the `remarks`.
+/// The HELLO of a node that expects to reach `wanted`. It adds its settings to the `extensions`.
 #[must_use]
 pub fn hello(
     me: &Me,
@@ -189,10 +189,10 @@ pub fn hello(
     lane: Lane,
     wanted: NodeId,
     call: Call,
-    remarks: Remarks,
+    extensions: HelloExtensions,
 ) -> PeerHello {
     let token = me.expectations.token();
-    let remarks = Remarks { token, flags: Some(me.expectations.flags()), ..remarks };
+    let extensions = HelloExtensions { token, flags: Some(me.expectations.flags()), ..extensions };
     PeerHello {
         min_version: PEER_PROTOCOL_VERSION,
         max_version: PEER_PROTOCOL_VERSION,
@@ -206,7 +206,7 @@ pub fn hello(
         cluster: me.cluster.clone(),
         peer_address: me.peer_address.clone(),
         client_address: me.client_address.clone(),
-        software: remarks.after(software()),
+        software: extensions.after(software()),
     }
 }
 
@@ -245,29 +245,29 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
         Call::Plain if is_older && node.is_blank && !hello.blank => Call::Claim,
         call => call,
     };
-    let remarks = Remarks::parse(&hello.software);
-    if let Err(error) = check_expectations(me, node, hello, call, remarks) {
+    let extensions = HelloExtensions::parse(&hello.software);
+    if let Err(error) = check_expectations(me, node, hello, call, extensions) {
         return Verdict { report: None, answer: Err(error) };
     }
 
     // A foreign caller is neither a rival, nor a reason to stop or to wait.
-    if is_foreign(me, node, hello, remarks) && !node.is_blank {
+    if is_foreign(me, node, hello, extensions) && !node.is_blank {
         return Verdict { report: None, answer: check_hello(me, node, hello) };
     }
 
     let answer = check_call(me, node, hello, call)
         .and_then(|()| check_hello(me, node, hello))
-        .and_then(|()| check_history(me, node, hello, remarks));
+        .and_then(|()| check_history(me, node, hello, extensions));
 
     // An accepted claim matters only to a node that is about to found a cluster.
-    if let (Some(own), Some(other)) = (me.expectations.token(), remarks.token)
+    if let (Some(own), Some(other)) = (me.expectations.token(), extensions.token)
         && answer.is_ok()
         && node.state != NodeState::Blank
     {
         let tokens = Report::Tokens { node: hello.replica.node, differs: own != other };
         return Verdict { report: Some(tokens), answer };
     }
-    let report = match report(me, node, hello.wanted, call, remarks) {
+    let report = match report(me, node, hello.wanted, call, extensions) {
         Some(Report::Claimed { member, .. }) if is_older => Some(Report::ClaimedByOlder(member)),
         report => report,
     };
@@ -276,12 +276,12 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
 
 /// Whether the caller contradicts this node's settings. A caller with related data is never
 /// foreign, because a restore may change the settings.
-fn is_foreign(me: &Me, node: &Receiver, hello: &PeerHello, remarks: Remarks) -> bool {
+fn is_foreign(me: &Me, node: &Receiver, hello: &PeerHello, extensions: HelloExtensions) -> bool {
     let uid = hello.cluster_uid;
     let is_related = (!uid.is_none() && uid == me.cluster_uid)
-        || descent::of_cluster(uid, &node.members) == Kinship::ByReplica
+        || lineage::of_cluster(uid, &node.members) == Kinship::ByReplica
         || shares_import(me, node, hello);
-    me.expectations.is_foreign(remarks)
+    me.expectations.is_foreign(extensions)
         && !is_related
         && !beachdb_base::planted!(BelievesForeignClaims)
 }
@@ -297,7 +297,7 @@ fn shares_import(me: &Me, node: &Receiver, hello: &PeerHello) -> bool {
     }
 
     // The caller has already turned its import into a cluster.
-    descent::have_same_source(seed, hello.cluster_uid) && is_listed(me, node, hello)
+    lineage::have_same_source(seed, hello.cluster_uid) && is_listed(me, node, hello)
 }
 
 /// Whether the caller's cluster has a node in this node's list.
@@ -311,15 +311,15 @@ fn check_expectations(
     node: &Receiver,
     hello: &PeerHello,
     call: Call,
-    remarks: Remarks,
+    extensions: HelloExtensions,
 ) -> Result<(), ErrorReply> {
     let (own, expected) = (me.replica.node, &me.expectations);
     let is_free = node.is_blank && me.cluster_uid.is_none();
-    let is_foreign = is_foreign(me, node, hello, remarks);
+    let is_foreign = is_foreign(me, node, hello, extensions);
 
     let is_founding = is_free && expected.flags() == Flags::Founder || hello.list != 0;
     if is_founding && is_foreign {
-        let differing = if expected.has_other_token(remarks.token) {
+        let differing = if expected.has_other_token(extensions.token) {
             "the connecting node has another --initial-cluster-token"
         } else {
             "the connecting node expects a member with another --name"
@@ -358,16 +358,16 @@ fn check_history(
     me: &Me,
     node: &Receiver,
     hello: &PeerHello,
-    remarks: Remarks,
+    extensions: HelloExtensions,
 ) -> Result<(), ErrorReply> {
     let (committed_at, voters) = &node.committed;
     let (own, other) = (me.replica.node, hello.replica.node);
 
     // An old image can change addresses or learners alone. If the voters differ, only its last
     // change of the voters counts.
-    let since = match remarks.voters_since {
+    let since = match extensions.voters_since {
         Some(since) if *voters != [other] => Some(since),
-        _ => remarks.alone_since,
+        _ => extensions.alone_since,
     };
     let Some(since) = since.filter(|since| since < committed_at) else {
         return Ok(());
@@ -390,15 +390,15 @@ fn report(
     node: &Receiver,
     wanted: NodeId,
     call: Call,
-    remarks: Remarks,
+    extensions: HelloExtensions,
 ) -> Option<Report> {
     let own = me.replica.node;
     let has_members = !node.members.is_empty();
-    let is_named = me.expectations.is_named(remarks);
-    let may_have_moved = match remarks.flags {
+    let is_named = me.expectations.is_named(extensions);
+    let may_have_moved = match extensions.flags {
         _ if is_named => true,
         Some(Flags::Native) => false,
-        Some(_) => me.expectations.token().is_none_or(|own| remarks.token == Some(own)),
+        Some(_) => me.expectations.token().is_none_or(|own| extensions.token == Some(own)),
         // An older version sends neither a name nor a token.
         None => true,
     };

@@ -46,7 +46,6 @@ use beachdb_store::apply::Replicated;
 use beachdb_store::kv::Machine;
 use beachdb_store::txn::Before;
 use bytes::Bytes;
-use dating::Dating;
 use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;
 use disk::space::{LARGE_WRITE_BYTES, Space, is_put};
@@ -60,16 +59,16 @@ use snapshots::receive::Receiver;
 use snapshots::send::Sender;
 use sole_voter::SoleVoter;
 use step::{Consequences, Step};
+use time_marks::TimeMarks;
 
 pub mod apply;
 mod core;
 pub mod disk;
 
-mod dating;
-pub mod descent;
 pub mod handshake;
 pub mod jobs;
 pub mod lifecycle;
+pub mod lineage;
 pub mod neighbors;
 pub(crate) mod new_rules;
 pub mod pace;
@@ -78,6 +77,7 @@ pub mod session_offset;
 pub mod snapshots;
 mod sole_voter;
 pub mod step;
+mod time_marks;
 
 /// The parts from which a node is built. [`Node::open`](crate::Node::open) builds one from a data
 /// directory.
@@ -140,7 +140,7 @@ pub(crate) struct Replica {
     pub apply: Applier,
     new_rules: NewRules,
     session_offset: SessionOffset,
-    dating: Dating,
+    time_marks: TimeMarks,
     sole_voter: SoleVoter,
     /// The last entry or snapshot that may have changed the roster.
     roster_changed_at: LogIndex,
@@ -198,7 +198,7 @@ impl Replica {
             apply: Applier::new(&mut core, committed, parts.users_changed),
             new_rules: NewRules::default(),
             session_offset: SessionOffset::default(),
-            dating: Dating::default(),
+            time_marks: TimeMarks::default(),
             sole_voter: SoleVoter::default(),
             roster_changed_at: applied,
             sender: Sender::new(core.config.snapshot_rate),
@@ -385,7 +385,7 @@ impl Replica {
             peers: _,
             new_rules: _,
             session_offset: _,
-            dating: _,
+            time_marks: _,
             neighbors: _,
             sole_voter: _,
             roster_changed_at: _,
@@ -447,7 +447,7 @@ impl Replica {
         if self.apply.history.may_be_due(&self.core) {
             self.propose_due_floor(&mut step);
         }
-        if let Some(entry) = self.dating.due(&self.core, &self.space, now)
+        if let Some(entry) = self.time_marks.due(&self.core, &self.space, now)
             && self.lifecycle().barrier().is_none()
         {
             self.propose_own(&mut step, entry);
@@ -723,16 +723,16 @@ impl Replica {
         if !self.leads() {
             return;
         }
-        if self.has_room_for_renewals() {
+        if self.has_space_for_renewals() {
             self.apply.lease_clock.take_renewals(renewals, urgency);
         } else {
             self.apply.lease_clock.keep_unlogged(&self.core, now, &renewals.ids);
         }
     }
 
-    /// See [`Space::has_room_for_renewals`].
-    pub fn has_room_for_renewals(&self) -> bool {
-        self.space.has_room_for_renewals(&self.core)
+    /// See [`Space::has_space_for_renewals`].
+    pub fn has_space_for_renewals(&self) -> bool {
+        self.space.has_space_for_renewals(&self.core)
     }
 
     /// The leader has sent this commit index.
@@ -875,7 +875,7 @@ impl Replica {
         self.io.counters_mut().received += 1;
         match &message.body {
             Body::Append(append)
-                if !append.entries.is_empty() && self.has_no_room_for(message.term, append) =>
+                if !append.entries.is_empty() && self.must_drop(message.term, append) =>
             {
                 self.io.counters_mut().dropped_no_room += 1;
                 false
@@ -897,7 +897,7 @@ impl Replica {
     /// This happens if apply cannot continue and the unapplied entries have reached their limit. It
     /// also happens to puts while the log must leave the last disk space to the engine, and to a
     /// large put that could not be flushed.
-    fn has_no_room_for(&mut self, term: Term, append: &Append) -> bool {
+    fn must_drop(&mut self, term: Term, append: &Append) -> bool {
         if self.leads() {
             return false;
         }
@@ -928,7 +928,7 @@ impl Replica {
         let is_large_put =
             |it: &&Entry| it.payload.len() >= LARGE_WRITE_BYTES && is_new(it) && puts(it);
         let Some(large) = entries.iter().find(is_large_put) else { return false };
-        !self.space.await_room(&self.core, term, append, large)
+        !self.space.await_space(&self.core, term, append, large)
     }
 }
 
@@ -989,7 +989,7 @@ impl Replica {
         !self.leads()
             && !self.space.log_is_full()
             && !self.space.log_must_not_grow()
-            && !self.space.awaits_room_for_long()
+            && !self.space.awaits_space_for_long()
             && !self.space.data_dir.is_in_doubt()
             && self.core.machine.read_only_reason().is_none()
     }
@@ -1129,7 +1129,7 @@ impl Replica {
 
     /// The reply to a query of the timeline. It also dates the changes after the last mark.
     pub fn timeline(&self, seq: SequenceNumber, now: Nanos) -> TimelineView {
-        let newest = self.dating.newest(&self.core, now);
+        let newest = self.time_marks.newest(&self.core, now);
         self.core.replicated.timeline().view(seq, self.oldest_readable_seq(), newest)
     }
 
@@ -1146,13 +1146,13 @@ impl Replica {
     }
 
     /// Whether the disk has room for a write of `bytes`, after the uncommitted ones.
-    pub fn has_room_for(&self, bytes: usize) -> bool {
-        self.space.has_room_for((bytes + self.core.raft.uncommitted_bytes()) as u64)
+    pub fn has_space_for(&self, bytes: usize) -> bool {
+        self.space.has_space_for((bytes + self.core.raft.uncommitted_bytes()) as u64)
     }
 
-    /// See [`Space::room_for_puts`].
-    pub fn room_for_puts(&self) -> u64 {
-        self.space.room_for_puts(&self.core)
+    /// See [`Space::space_for_puts`].
+    pub fn space_for_puts(&self) -> u64 {
+        self.space.space_for_puts(&self.core)
     }
 
     pub fn key_counts(&self) -> usage::KeyCounts {

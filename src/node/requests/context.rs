@@ -8,17 +8,17 @@ use crate::replica::apply::ReplayLack;
 use crate::replica::disk::space;
 use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
 use crate::requests::admission::access::{Caller, ConnectionAuth};
-use crate::requests::admission::fair_queue::{Room, UserId};
+use crate::requests::admission::fair_queue::{ReplyMemoryCheck, UserId};
 use crate::requests::admission::regions::Routers;
 use crate::requests::admission::{Admission, Arrival, BusyReason, Claim};
 use crate::requests::barrier;
 use crate::requests::freshness::Freshness;
 use crate::requests::gates::Gates;
 use crate::requests::leadership::Leadership;
+use crate::requests::member_space::MemberSpace;
 use crate::requests::reads::disk::DiskReads;
 use crate::requests::reads::size::ReadSize;
 use crate::requests::reads::snapshot::Pages;
-use crate::requests::rooms::Rooms;
 use crate::requests::table::{Slot, State, Table, Ticket};
 use crate::requests::tasks::Tasks;
 use crate::{FatalError, LinkStatus};
@@ -66,7 +66,7 @@ pub(crate) struct Context {
     pub routers: Routers,
     pub leadership: Leadership,
     pub freshness: Freshness,
-    pub rooms: Rooms,
+    pub member_space: MemberSpace,
     /// A majority of the voters syncs its log within this time; 0 if that is unknown.
     pub quorum_sync_ns: u64,
     /// The round trip to the most distant member, without queues; 0 if that is unknown.
@@ -81,10 +81,10 @@ pub(crate) struct Context {
     fatal: Option<FatalError>,
 }
 
-impl Room for Context {
+impl ReplyMemoryCheck for Context {
     /// A drain must not wait for slow readers, so a node that stops admits every read.
     #[inline]
-    fn has_room(&self, user: UserId, size: ReadSize, conn: Option<u64>) -> bool {
+    fn has_memory(&self, user: UserId, size: ReadSize, conn: Option<u64>) -> bool {
         self.admission.reply_memory.admits(&self.replica.config().request_memory, user, size, conn)
             || self.replica.is_stopping()
             || beachdb_base::planted!(OutputIsUnbounded)
@@ -110,7 +110,7 @@ impl Context {
             routers: Routers::default(),
             leadership: Leadership::default(),
             freshness: Freshness::default(),
-            rooms: Rooms::default(),
+            member_space: MemberSpace::default(),
             quorum_sync_ns: 0,
             route_ns: 0,
             commit_route_ns: 0,
@@ -131,8 +131,8 @@ impl Context {
 
     /// Whether there is memory for a large reply to this request.
     #[inline]
-    pub fn has_room_for(&self, ticket: &Slot) -> bool {
-        self.has_room(ticket.user, ReadSize::Large, Some(ticket.origin.conn))
+    pub fn has_memory_for(&self, ticket: &Slot) -> bool {
+        self.has_memory(ticket.user, ReadSize::Large, Some(ticket.origin.conn))
     }
 
     /// Admits a request that holds its bytes as they have arrived, or returns its refusal.

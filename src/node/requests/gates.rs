@@ -102,7 +102,7 @@ pub(crate) fn is_free(cx: &Context, gate: Gate, ticket: &Slot) -> bool {
     cx.gates.spent(gate) < READ_TURN_BYTES
         && has_place(cx, gate)
         && next_to_enter(cx, gate).is_none()
-        && cx.has_room_for(ticket)
+        && cx.has_memory_for(ticket)
 }
 
 /// Waits for a place. The size of a read is estimated only if it has to wait.

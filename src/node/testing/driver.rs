@@ -4,7 +4,7 @@
 //! The driver checks three rules in every run: no request is answered twice, nothing follows a
 //! fatal effect, and a drain answers every request.
 
-use crate::node::Node;
+use crate::events::Node;
 use crate::{Action, Event, FatalError, Observed, Origin};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};

@@ -25,7 +25,7 @@ use beachdb_node::{
     self as node, DirKind, Identity, RestoreError, RestoreOptions, RestorePlan, Restored,
     VerifyError,
 };
-use beachdb_node::{descent, jump_warnings};
+use beachdb_node::{jump_warnings, lineage};
 use clap::{Arg, ArgAction, ArgMatches};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -264,7 +264,7 @@ fn restore_checkpoint(
 
 /// Lets other nodes recognize that the new cluster comes from data with these members.
 fn mark_descent(plan: &mut RestorePlan, source: &Membership) {
-    plan.cluster = descent::descendant(plan.cluster, source.members().map(|it| it.replica));
+    plan.cluster = lineage::descendant(plan.cluster, source.members().map(|it| it.replica));
 }
 
 /// Prints a warning if no admin could log in to the restored data. A node that starts logs it.

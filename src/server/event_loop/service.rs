@@ -6,7 +6,7 @@ use beachdb_base::ReplicaId;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::Node;
-use beachdb_node::handshake::{Receiver, Remarks};
+use beachdb_node::handshake::{HelloExtensions, Receiver};
 use beachdb_node::{Action, MembersStamp};
 use beachdb_node::{Event, NodeState, Tuning};
 use beachdb_proto::Command;
@@ -102,8 +102,8 @@ impl Standing for Node {
         self.receiver(now, has_derived_number)
     }
 
-    fn remarks(&self, to: NodeId) -> Remarks {
-        self.remarks(to)
+    fn extensions(&self, to: NodeId) -> HelloExtensions {
+        self.extensions(to)
     }
 
     fn notice_of_replacement(&self, to: ReplicaId) -> Option<Notice> {

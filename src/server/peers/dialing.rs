@@ -38,7 +38,7 @@ use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
 use beachdb_base::{LogIndex, Member, Nanos, NodeId, ReplicaId};
 use beachdb_node::ProbeKind;
-use beachdb_node::handshake::{self, Call, Remarks};
+use beachdb_node::handshake::{self, Call, HelloExtensions};
 use beachdb_node::{Event, PeerFacts};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PeerHello, PeerWelcome};
@@ -89,7 +89,7 @@ pub struct Slot {
     pub facts: Option<PeerFacts>,
     /// What the HELLO of the present attempt states. Both parts come from the same moment, because
     /// a claim needs the member's name.
-    statement: (Call, Remarks),
+    statement: (Call, HelloExtensions),
     backoff: Backoff,
     /// It has evidence only on the lane `raft`.
     pub death_watch: DeathWatch,
@@ -114,7 +114,7 @@ impl Default for Slot {
             dial: Dial::Idle,
             replica: None,
             facts: None,
-            statement: (Call::Plain, Remarks::default()),
+            statement: (Call::Plain, HelloExtensions::default()),
             backoff: REDIAL,
             death_watch: DeathWatch::default(),
             addresses: VecDeque::new(),
@@ -546,9 +546,10 @@ impl Peers {
                 }
 
                 // A cluster may have stopped before its roster had any names.
-                let mut remarks = standing.remarks(node);
-                remarks.name = remarks.name.or_else(|| self.me.expectations.name_at(&address));
-                let statement = (self.call_to(node), remarks);
+                let mut extensions = standing.extensions(node);
+                extensions.name =
+                    extensions.name.or_else(|| self.me.expectations.name_at(&address));
+                let statement = (self.call_to(node), extensions);
                 if let Some(peer) = self.peers.get_mut(&node) {
                     peer.slot_mut(lane).statement = statement;
                 }
@@ -675,22 +676,22 @@ impl Peers {
 
     /// A link with its first frame, unless the introduction has ended.
     fn new_link(&self, now: Nanos, purpose: Purpose) -> Option<PeerLink> {
-        let hello = |lane, wanted, call, remarks| {
+        let hello = |lane, wanted, call, extensions| {
             let own = (self.blank, self.list);
-            PeerLink::dialed(now, handshake::hello(&self.me, own, lane, wanted, call, remarks))
+            PeerLink::dialed(now, handshake::hello(&self.me, own, lane, wanted, call, extensions))
         };
         let introduction = match purpose {
             Purpose::Lane(node, lane) => {
-                let (call, remarks) = self.peers.get(&node)?.slot(lane).statement;
-                return Some(hello(lane, node, call, remarks));
+                let (call, extensions) = self.peers.get(&node)?.slot(lane).statement;
+                return Some(hello(lane, node, call, extensions));
             }
             Purpose::Introduction(id) => self.introductions.get(&id)?,
         };
 
         Some(match &introduction.kind {
             ProbeKind::Invitation(call) => {
-                let remarks = self.me.expectations.invitation(*call, &introduction.address);
-                hello(Lane::Raft, introduction.node, *call, remarks)
+                let extensions = self.me.expectations.invitation(*call, &introduction.address);
+                hello(Lane::Raft, introduction.node, *call, extensions)
             }
             ProbeKind::Survey(survey) => {
                 let token = self.me.expectations.token();
@@ -827,7 +828,8 @@ impl Peers {
                 if error.code == handshake::OUTDATED
                     && self.is_current(purpose, token)
                     && let Some(peer) = self.peers.get(&node)
-                    && let (_, Remarks { alone_since: Some(since), .. }) = peer.slot(lane).statement
+                    && let (_, HelloExtensions { alone_since: Some(since), .. }) =
+                        peer.slot(lane).statement
                 {
                     self.happened.push(Happened::Outdated(since));
                 }

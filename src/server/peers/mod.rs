@@ -83,7 +83,7 @@ use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::MembersStamp;
-use beachdb_node::handshake::{self, Receiver, Remarks, Report};
+use beachdb_node::handshake::{self, HelloExtensions, Receiver, Report};
 use beachdb_node::{Event, NodeState, PeerFacts};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
@@ -140,8 +140,8 @@ pub trait Standing {
     /// The state on which the reply to HELLO depends.
     fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver;
     /// What this node adds to its HELLO for a member.
-    fn remarks(&self, _to: NodeId) -> Remarks {
-        Remarks::default()
+    fn extensions(&self, _to: NodeId) -> HelloExtensions {
+        HelloExtensions::default()
     }
     /// The notice for a replica that has dialed this node, if another one has replaced it.
     fn notice_of_replacement(&self, _to: ReplicaId) -> Option<Notice> {

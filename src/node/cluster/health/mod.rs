@@ -451,8 +451,8 @@ impl Health {
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
             election_timeout_ns: Some(timeout_ns),
             room: Some(Room {
-                bytes: replica.room_for_puts(),
-                wanted_bytes: cx.rooms.wanted_bytes(now),
+                bytes: replica.space_for_puts(),
+                wanted_bytes: cx.member_space.wanted_bytes(now),
             }),
             digest: Some(replica.apply.checksum.digest()),
             strain: Some(Strain { delay_ns: self.delays.max(), loss_percent: self.losses.max() }),

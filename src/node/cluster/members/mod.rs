@@ -15,8 +15,8 @@
 //! operator gets this refusal. A request in the roster is repeated in the next round, and withdrawn
 //! after [`WITHDRAW_NS`]. A new leader simply continues with the roster.
 
+use super::commands::refusal;
 use super::commands::{busy, check_admin_again, check_leader};
-use super::split::refusal;
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::requests::Requests;

@@ -237,7 +237,7 @@ impl History {
             Some(floor) if is_auto => {
                 let old = aged.map(|aged| aged.min(self.budget.floor(core, space, now)));
                 // Apply raises no floor beyond the last write, so a higher one would stay due.
-                let crowding = self.small_disk.floor_for_room(core, space, now);
+                let crowding = self.small_disk.floor_for_space(core, space, now);
                 let crowding = crowding.min(Some(core.machine.last_seq()));
                 if crowding > old {
                     pause_ns = CROWDED_MEASURE_EVERY_NS;

@@ -48,7 +48,7 @@ impl Budget {
 
     /// The floor at which the history takes no more than the space that is left for writes, or its
     /// usual size. A small disk would otherwise become full before the history is old.
-    pub fn floor_for_room(
+    pub fn floor_for_space(
         &mut self,
         core: &mut Core,
         space: &Space,

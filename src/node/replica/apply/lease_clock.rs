@@ -295,7 +295,7 @@ impl LeaseClock {
 
         // Delay the next attempt in case this one fails. A successful proposal cancels the delay.
         self.next_entry = now.plus(PAUSE_NS);
-        if !space.has_room_for_renewals(core) {
+        if !space.has_space_for_renewals(core) {
             return self.revoke_abandoned(core, now);
         }
         self.is_revoking = false;

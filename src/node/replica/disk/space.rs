@@ -13,7 +13,7 @@
 //!
 //! New sessions count as deletes, because a client may need one for its deletes. So do changes of
 //! users, because they can stop the user who fills the disk. Renewals of leases may use a part of
-//! the reserve ([`Space::has_room_for_renewals`]), because a lease that expires deletes its keys.
+//! the reserve ([`Space::has_space_for_renewals`]), because a lease that expires deletes its keys.
 //!
 //! While space is low, applied entries are flushed every second, because deletes free nothing
 //! before their flush. The log also prepares no spare segments. Flushes and compactions can use
@@ -35,7 +35,7 @@
 //! without it.
 //!
 //! A dropped put blocks all later entries. So each follower reports its room, and the leader
-//! [refuses](crate::requests::rooms) a put that the majority would drop. After a large one, its
+//! [refuses](crate::requests::member_space) a put that the majority would drop. After a large one, its
 //! followers free space as if they were low, but they do not count as full.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
@@ -274,7 +274,7 @@ impl Space {
 
     /// Whether a leader may log renewals of leases. They leave half of the protected reserve to
     /// deletes, and all of the log's own reserve. The flush of each second frees their space again.
-    pub fn has_room_for_renewals(&self, core: &Core) -> bool {
+    pub fn has_space_for_renewals(&self, core: &Core) -> bool {
         if !self.is_read_only(core) {
             return true;
         }
@@ -298,7 +298,7 @@ impl Space {
 
     /// The bytes of further puts that this follower would not drop. It leaves a margin before
     /// [`Space::log_must_not_grow`], because deletes must not get stuck behind a put.
-    pub fn room_for_puts(&self, core: &Core) -> u64 {
+    pub fn space_for_puts(&self, core: &Core) -> u64 {
         let Some(free) = self.free_now(core) else { return u64::MAX };
         if self.log_full || core.machine.read_only_reason().is_some() {
             return 0;
@@ -315,7 +315,7 @@ impl Space {
     }
 
     /// Records the size of the put that `leader` has refused; 0 means none.
-    pub const fn make_room_for(&mut self, leader: ReplicaId, bytes: u64) {
+    pub const fn free_space_for(&mut self, leader: ReplicaId, bytes: u64) {
         self.wanted = Some((leader, bytes));
     }
 
@@ -328,7 +328,7 @@ impl Space {
     /// client's next attempt.
     fn can_make_room(&self, core: &Core) -> bool {
         let bytes = self.wanted_bytes(core);
-        if bytes <= self.room_for_puts(core) {
+        if bytes <= self.space_for_puts(core) {
             return false;
         }
         let needed = bytes.saturating_add(bytes.max(self.kept_from_puts()));
@@ -361,14 +361,14 @@ impl Space {
 
     /// Whether `bytes` of further entries can be logged and flushed. The reserve of a small volume
     /// does not cover the largest write.
-    pub fn has_room_for(&self, bytes: u64) -> bool {
+    pub fn has_space_for(&self, bytes: u64) -> bool {
         let needed = self.logged_bytes + 2 * bytes + self.reserve.usual_bytes() / 4;
         self.reserve.usual_bytes() == 0 || self.free_bytes().is_none_or(|free| free >= needed)
     }
 
     /// Whether a follower can log and flush an append that has this `large` entry. If not, it
     /// raises its reserve to the needed space, so that it counts as low and frees space.
-    pub fn await_room(&mut self, core: &Core, term: Term, append: &Append, large: &Entry) -> bool {
+    pub fn await_space(&mut self, core: &Core, term: Term, append: &Append, large: &Entry) -> bool {
         let Some(free) = self.free_now(core) else { return true };
         let bytes_of = |all: &[Entry]| all.iter().map(|it| it.payload.len() as u64).sum::<u64>();
         let unflushed = bytes_of(&unapplied_entries(core)) + memtable_bytes(core);
@@ -380,7 +380,7 @@ impl Space {
 
         // If the majority needs this node, all later writes wait too, and so do the deletes that
         // could make room.
-        if self.awaits_room_for_long() && large.index > append.commit && free >= logged {
+        if self.awaits_space_for_long() && large.index > append.commit && free >= logged {
             return true;
         }
 
@@ -394,7 +394,7 @@ impl Space {
     }
 
     /// Whether a follower has freed all the space that it can, and still lacks room for an entry.
-    pub const fn awaits_room_for_long(&self) -> bool {
+    pub const fn awaits_space_for_long(&self) -> bool {
         self.awaited.is_some() && self.is_low_for_long
     }
 

@@ -3,7 +3,7 @@
 //! Addresses are reused, and most clusters have the default name. So neither shows that a caller
 //! belongs to the cluster that the operator has meant.
 
-use super::{Call, Flags, Remarks};
+use super::{Call, Flags, HelloExtensions};
 use beachdb_base::address::Address;
 use beachdb_base::hash::key_hash;
 
@@ -57,11 +57,11 @@ impl Expectations {
     /// The remarks of an invitation to `address`. The list names only the initial voters of a
     /// restored cluster, because it may be outdated for later members.
     #[must_use]
-    pub fn invitation(&self, call: Call, address: &str) -> Remarks {
+    pub fn invitation(&self, call: Call, address: &str) -> HelloExtensions {
         if call != Call::InvitationWithClaim {
-            return Remarks::default();
+            return HelloExtensions::default();
         }
-        Remarks { name: self.name_at(address), ..Remarks::default() }
+        HelloExtensions { name: self.name_at(address), ..HelloExtensions::default() }
     }
 
     /// The hash of the name that the list gives this address.
@@ -94,16 +94,16 @@ impl Expectations {
     }
 
     /// Whether the caller means a node of another cluster. Without two tokens, the names decide.
-    pub(super) fn is_foreign(&self, remarks: Remarks) -> bool {
-        if self.token.is_some() && remarks.token.is_some() && !remarks.is_mixed {
-            return self.has_other_token(remarks.token);
+    pub(super) fn is_foreign(&self, extensions: HelloExtensions) -> bool {
+        if self.token.is_some() && extensions.token.is_some() && !extensions.is_mixed {
+            return self.has_other_token(extensions.token);
         }
-        differ(self.name, remarks.name)
+        differ(self.name, extensions.name)
     }
 
     /// Whether the caller has this node's name for the called member.
-    pub(super) fn is_named(&self, remarks: Remarks) -> bool {
-        self.name.is_some() && self.name == remarks.name
+    pub(super) fn is_named(&self, extensions: HelloExtensions) -> bool {
+        self.name.is_some() && self.name == extensions.name
     }
 
     pub(super) fn lists(&self, address: &str) -> bool {

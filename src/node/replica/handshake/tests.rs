@@ -64,7 +64,7 @@ fn call(from: ClusterUid, wanted: u64, call: Call) -> PeerHello {
         Lane::Raft,
         NodeId(wanted),
         call,
-        Remarks::default(),
+        HelloExtensions::default(),
     )
 }
 
@@ -145,8 +145,8 @@ fn calls_are_reported_by_the_table() {
     }
 }
 
-fn with_remarks(hello: PeerHello, remarks: Remarks) -> PeerHello {
-    PeerHello { software: remarks.after(software()), ..hello }
+fn with_remarks(hello: PeerHello, extensions: HelloExtensions) -> PeerHello {
+    PeerHello { software: extensions.after(software()), ..hello }
 }
 
 /// Guarantee: N17
@@ -163,12 +163,16 @@ fn foreign_claims_have_no_effect() {
         (None, None, None, true),
     ];
     for (own, token, name, counts) in rows {
-        let remarks =
-            Remarks { token: token.map(hash_of), name: name.map(hash_of), ..Remarks::default() };
+        let extensions = HelloExtensions {
+            token: token.map(hash_of),
+            name: name.map(hash_of),
+            ..HelloExtensions::default()
+        };
         for kind in [Founding, NewlyFounded, Serving] {
             let (mut me, node) = receiver(kind, true);
             me.expectations = Expectations::default().of_etcd("first", own, true);
-            let verdict = judge(&me, &node, &with_remarks(call(THEIRS, 1, Call::Claim), remarks));
+            let verdict =
+                judge(&me, &node, &with_remarks(call(THEIRS, 1, Call::Claim), extensions));
             assert_eq!(verdict.report.is_some(), counts, "{kind:?}, {own:?}, {token:?}, {name:?}");
             assert_eq!(verdict.answer.is_ok(), counts && kind == Founding);
         }
@@ -194,13 +198,13 @@ fn claim_for_another_number_depends_on_the_callers_flags() {
     for (flags, token, name, counts) in rows {
         let (mut me, node) = receiver(Founding, true);
         me.expectations = Expectations::default().of_etcd("first", Some("ours"), true);
-        let remarks = Remarks {
+        let extensions = HelloExtensions {
             flags,
             token: token.map(hash_of),
             name: name.map(hash_of),
-            ..Remarks::default()
+            ..HelloExtensions::default()
         };
-        let verdict = judge(&me, &node, &with_remarks(call(THEIRS, 3, Call::Claim), remarks));
+        let verdict = judge(&me, &node, &with_remarks(call(THEIRS, 3, Call::Claim), extensions));
         assert_eq!(verdict.report.is_some(), counts, "{flags:?}, {token:?}, {name:?}");
     }
 }
@@ -216,17 +220,18 @@ fn name_in_an_invitation_only_spares_other_nodes() {
     for (name, expected) in [("first", Some(unnamed)), ("other", None)] {
         let mut inviter = Expectations::default();
         inviter.add_name("N1:1", name);
-        let remarks = inviter.invitation(Call::InvitationWithClaim, "n1:1");
-        let hello = with_remarks(call(THEIRS, 0, Call::InvitationWithClaim), remarks);
+        let extensions = inviter.invitation(Call::InvitationWithClaim, "n1:1");
+        let hello = with_remarks(call(THEIRS, 0, Call::InvitationWithClaim), extensions);
         assert_eq!(judge(&me, &node, &hello).report, expected);
     }
 }
 
 #[test]
 fn tokens_matter_only_to_founders_and_strangers() {
-    let remarks = Remarks { token: Some(hash_of("theirs")), ..Remarks::default() };
+    let extensions =
+        HelloExtensions { token: Some(hash_of("theirs")), ..HelloExtensions::default() };
     let blank = call(ClusterUid::NONE, 1, Call::Plain);
-    let restored = descent::descendant(THEIRS, [me(1, OURS).replica]);
+    let restored = lineage::descendant(THEIRS, [me(1, OURS).replica]);
     let rows = [
         (Forming, PeerHello { list: 12, ..blank }, Some(ErrorCode::WrongCluster)),
         (Forming, call(THEIRS, 0, Call::Invitation), Some(ErrorCode::WrongCluster)),
@@ -238,7 +243,7 @@ fn tokens_matter_only_to_founders_and_strangers() {
     for (kind, hello, expected) in rows {
         let (mut me, node) = receiver(kind, true);
         me.expectations = Expectations::default().of_etcd("first", Some("ours"), kind != Joining);
-        let hello = with_remarks(hello, remarks);
+        let hello = with_remarks(hello, extensions);
         assert_eq!(refusal(judge(&me, &node, &hello)), expected, "{kind:?} reads {hello:?}");
     }
 }
@@ -274,12 +279,13 @@ fn unlisted_member_still_prevents_a_founding() {
 fn restore_of_an_etcd_snapshot_does_not_outweigh_a_token() {
     let (mut me, node) = receiver(Serving, true);
     me.expectations = Expectations::default().of_etcd("first", Some("ours"), true);
-    let retired = descent::descendant(THEIRS, [ReplicaId { node: NodeId(1), incarnation: 1 }]);
-    let remarks = Remarks { token: Some(hash_of("theirs")), ..Remarks::default() };
-    let hello = with_remarks(call(retired, 1, Call::Claim), remarks);
+    let retired = lineage::descendant(THEIRS, [ReplicaId { node: NodeId(1), incarnation: 1 }]);
+    let extensions =
+        HelloExtensions { token: Some(hash_of("theirs")), ..HelloExtensions::default() };
+    let hello = with_remarks(call(retired, 1, Call::Claim), extensions);
     assert_eq!(judge(&me, &node, &hello).report, None);
 
-    me.cluster_uid = descent::descendant(OURS, [ReplicaId { node: NodeId(1), incarnation: 1 }]);
+    me.cluster_uid = lineage::descendant(OURS, [ReplicaId { node: NodeId(1), incarnation: 1 }]);
     assert_eq!(judge(&me, &node, &hello).report, None, "both clusters have the same mark");
 }
 
@@ -299,12 +305,12 @@ fn only_voter_of_an_old_image_is_refused() {
     for (changed, since, voters, expected) in rows {
         let (me, mut node) = receiver(Serving, false);
         node.committed = (LogIndex(9), voters.into_iter().map(NodeId).collect());
-        let remarks = Remarks {
+        let extensions = HelloExtensions {
             alone_since: Some(LogIndex(since)),
             voters_since: Some(LogIndex(changed)),
-            ..Remarks::default()
+            ..HelloExtensions::default()
         };
-        let hello = with_remarks(call(OURS, 1, Call::Plain), remarks);
+        let hello = with_remarks(call(OURS, 1, Call::Plain), extensions);
         assert_eq!(refusal(judge(&me, &node, &hello)), expected, "{since}");
     }
 }
@@ -361,8 +367,9 @@ fn newcomers_are_checked_by_the_table() {
 #[test]
 fn image_of_a_removed_voter_is_outdated() {
     let since = Some(LogIndex(5));
-    let remarks = Remarks { alone_since: since, voters_since: since, ..Remarks::default() };
-    let hello = with_remarks(call(OURS, 1, Call::Claim), remarks);
+    let extensions =
+        HelloExtensions { alone_since: since, voters_since: since, ..HelloExtensions::default() };
+    let hello = with_remarks(call(OURS, 1, Call::Claim), extensions);
 
     // If the receiver has always been the only voter, it is the image.
     for (voters_since, expected) in [(9, OUTDATED), (0, ErrorCode::WrongCluster)] {
@@ -378,11 +385,11 @@ fn image_of_a_removed_voter_is_outdated() {
 #[test]
 fn names_decide_if_the_tokens_were_mixed() {
     let [token, name] = ["theirs", "first"].map(|text| Some(hash_of(text)));
-    let remarks = Remarks { token, name, is_mixed: true, ..Remarks::default() };
+    let extensions = HelloExtensions { token, name, is_mixed: true, ..HelloExtensions::default() };
     let reports = [Founding, Serving].map(|kind| {
         let (mut me, node) = receiver(kind, true);
         me.expectations = Expectations::default().of_etcd("first", Some("ours"), true);
-        judge(&me, &node, &with_remarks(call(OURS, 1, Call::Claim), remarks)).report
+        judge(&me, &node, &with_remarks(call(OURS, 1, Call::Claim), extensions)).report
     });
     let claimed = Report::Claimed { member: NodeId(1), is_named: true };
     assert_eq!(reports, [claimed, Report::Tokens { node: NodeId(2), differs: true }].map(Some));
@@ -391,7 +398,7 @@ fn names_decide_if_the_tokens_were_mixed() {
 /// Guarantee: N17
 #[test]
 fn import_outweighs_a_token_only_with_the_same_source_and_list() {
-    let restored = |random, node| descent::descendant(random, [me(node, OURS).replica]);
+    let restored = |random, node| lineage::descendant(random, [me(node, OURS).replica]);
     let blank = call(ClusterUid::NONE, 1, Call::Plain);
     let member = call(restored(THEIRS, 1), 1, Call::Claim);
     let rows = [
@@ -408,9 +415,10 @@ fn import_outweighs_a_token_only_with_the_same_source_and_list() {
     node.seed = Some(restored(OURS, 1));
     me.expectations =
         Expectations::listing(vec!["n2:1".into()]).of_etcd("first", Some("ours"), true);
-    let remarks = Remarks { token: Some(hash_of("theirs")), ..Remarks::default() };
+    let extensions =
+        HelloExtensions { token: Some(hash_of("theirs")), ..HelloExtensions::default() };
     for (hello, is_accepted) in rows {
-        let verdict = judge(&me, &node, &with_remarks(hello.clone(), remarks));
+        let verdict = judge(&me, &node, &with_remarks(hello.clone(), extensions));
         assert_eq!(verdict.answer.is_ok(), is_accepted, "{hello:?}");
         assert!(is_accepted || verdict.report.is_none(), "{hello:?}");
     }

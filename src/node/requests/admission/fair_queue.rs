@@ -10,7 +10,7 @@
 //!
 //! Without the size level, a new connection would wait for one item from every other connection.
 //!
-//! A member that has no [`Room`] for a large reply is skipped. It keeps its place, and its small
+//! A member that has no memory for a large reply is skipped. It keeps its place, and its small
 //! items are still served.
 
 use crate::requests::reads::size::ReadSize;
@@ -28,9 +28,9 @@ pub(crate) struct UserId(pub u64);
 pub(crate) type Requester = (UserId, ReadSize, u64);
 
 /// Decides whose items may be served if they are not small.
-pub(crate) trait Room {
-    /// Without `conn`, the answer is whether any connection of the user could have room.
-    fn has_room(&self, user: UserId, size: ReadSize, conn: Option<u64>) -> bool;
+pub(crate) trait ReplyMemoryCheck {
+    /// Without `conn`, the answer is whether any connection of the user could have memory.
+    fn has_memory(&self, user: UserId, size: ReadSize, conn: Option<u64>) -> bool;
 }
 
 /// A member's total cost, and a number that orders members with equal costs by arrival.
@@ -151,32 +151,35 @@ impl<T> FairQueue<T> {
         self.pop_of(self.next(|_, _, _| true)?)
     }
 
-    /// The next item that is small, or whose requester has room.
-    pub fn pop_within(&mut self, room: &impl Room) -> Option<T> {
-        self.pop_of(self.next_within(room)?)
+    /// The next item that is small, or whose requester has memory.
+    pub fn pop_within(&mut self, memory: &impl ReplyMemoryCheck) -> Option<T> {
+        self.pop_of(self.next_within(memory)?)
     }
 
     /// Whether [`FairQueue::pop_within`] would return an item.
-    pub fn has_next_within(&self, room: &impl Room) -> bool {
-        self.next_within(room).is_some()
+    pub fn has_next_within(&self, memory: &impl ReplyMemoryCheck) -> bool {
+        self.next_within(memory).is_some()
     }
 
     /// The requester of that item.
     #[inline]
-    pub fn next_within(&self, room: &impl Room) -> Option<Requester> {
-        self.next(|user, size, conn| room.has_room(user, size, conn))
+    pub fn next_within(&self, memory: &impl ReplyMemoryCheck) -> Option<Requester> {
+        self.next(|user, size, conn| memory.has_memory(user, size, conn))
     }
 
     #[inline]
-    fn next(&self, has_room: impl Fn(UserId, ReadSize, Option<u64>) -> bool) -> Option<Requester> {
+    fn next(
+        &self,
+        has_memory: impl Fn(UserId, ReadSize, Option<u64>) -> bool,
+    ) -> Option<Requester> {
         if self.is_empty() {
             return None;
         }
 
         for (user, sizes) in self.users.in_order() {
             for (size, connections) in sizes.in_order() {
-                // If the user has no room, the search need not visit thousands of connections.
-                let passes = |conn| size == ReadSize::Small || has_room(user, size, conn);
+                // If the user has no memory, the search need not visit thousands of connections.
+                let passes = |conn| size == ReadSize::Small || has_memory(user, size, conn);
                 if passes(None)
                     && let Some((_, conn)) = connections.order.iter().find(|it| passes(Some(it.1)))
                 {
@@ -293,8 +296,8 @@ mod tests {
     #[test]
     fn connection_without_room_keeps_only_its_large_items() {
         struct AllBut(u64);
-        impl Room for AllBut {
-            fn has_room(&self, _: UserId, _: ReadSize, conn: Option<u64>) -> bool {
+        impl ReplyMemoryCheck for AllBut {
+            fn has_memory(&self, _: UserId, _: ReadSize, conn: Option<u64>) -> bool {
                 conn != Some(self.0)
             }
         }

@@ -177,7 +177,7 @@ impl Rounds {
     ) -> Result<(), Refusal> {
         check_owners(cx, arrival, &ids)?;
         if cx.replica.leads()
-            && !cx.replica.has_room_for_renewals()
+            && !cx.replica.has_space_for_renewals()
             && let Some(reason) = cx.replica.read_only_reason()
         {
             // The rest of the space is reserved for deletes. The leases still do not end.

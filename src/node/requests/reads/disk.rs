@@ -15,7 +15,7 @@
 
 use super::failed;
 use super::size::ReadSize;
-use crate::requests::admission::fair_queue::{FairQueue, Requester, Room};
+use crate::requests::admission::fair_queue::{FairQueue, ReplyMemoryCheck, Requester};
 use crate::requests::context::Context;
 use crate::requests::table::{Slot, State};
 use crate::requests::tasks::{self, TaskId, with};
@@ -55,7 +55,7 @@ pub(crate) struct DiskReads {
     /// The reads that wait for a place in the window.
     queued: FairQueue<Queued>,
     /// The gets that wait for memory.
-    without_room: FairQueue<Queued>,
+    without_memory: FairQueue<Queued>,
     /// The found bytes that the loop has taken.
     taken_bytes: u64,
     shared: Arc<Shared>,
@@ -67,7 +67,7 @@ impl Default for DiskReads {
             submitted: 0,
             window: MAX_SUBMITTED_READS,
             queued: FairQueue::default(),
-            without_room: FairQueue::default(),
+            without_memory: FairQueue::default(),
             taken_bytes: 0,
             shared: Arc::default(),
         }
@@ -76,7 +76,7 @@ impl Default for DiskReads {
 
 impl DiskReads {
     pub const fn len(&self) -> usize {
-        self.submitted + self.queued.len() + self.without_room.len()
+        self.submitted + self.queued.len() + self.without_memory.len()
     }
 
     /// All reads with a deadline up to `now` are cancelled, so their jobs need not run.
@@ -85,8 +85,8 @@ impl DiskReads {
     }
 
     /// Whether a get that has waited for memory can be submitted now.
-    pub fn has_runnable(&self, room: &impl Room) -> bool {
-        self.submitted < self.window && self.without_room.has_next_within(room)
+    pub fn has_runnable(&self, memory: &impl ReplyMemoryCheck) -> bool {
+        self.submitted < self.window && self.without_memory.has_next_within(memory)
     }
 }
 
@@ -170,15 +170,15 @@ pub(super) async fn read<T: Send + 'static>(
 pub(crate) fn submit_queued(cx: &mut Context) {
     while cx.disk.submitted < cx.disk.window {
         // The reads that have their memory again join the others, which keeps the order fair.
-        let has_room = cx.disk.without_room.next_within(cx);
-        if let Some(read) = has_room.and_then(|next| cx.disk.without_room.pop_of(next)) {
+        let has_memory = cx.disk.without_memory.next_within(cx);
+        if let Some(read) = has_memory.and_then(|next| cx.disk.without_memory.pop_of(next)) {
             cx.disk.queued.put_back(read.requester, read);
         }
 
         let Some(read) = cx.disk.queued.pop() else { return };
         let (user, size, conn) = read.requester;
-        if read.is_get && size != ReadSize::Small && !cx.has_room(user, size, Some(conn)) {
-            cx.disk.without_room.push(read.requester, read);
+        if read.is_get && size != ReadSize::Small && !cx.has_memory(user, size, Some(conn)) {
+            cx.disk.without_memory.push(read.requester, read);
         } else {
             tasks::resume(cx, read.task);
         }
@@ -187,7 +187,7 @@ pub(crate) fn submit_queued(cx: &mut Context) {
 
 /// Forgets the reads whose tasks have ended while they waited.
 pub(crate) fn drop_ended(cx: &mut Context) {
-    for queue in [&mut cx.disk.queued, &mut cx.disk.without_room] {
+    for queue in [&mut cx.disk.queued, &mut cx.disk.without_memory] {
         queue.retain(|read| cx.tasks.contains(read.task));
     }
 }

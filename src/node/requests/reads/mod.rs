@@ -307,7 +307,8 @@ impl Reads {
     #[inline]
     fn serve_or_defer(&mut self, cx: &mut Context, read: Read) {
         let ticket = &read.ticket;
-        if self.turn_bytes < READ_TURN_BYTES && self.backlog.is_empty() && cx.has_room_for(ticket) {
+        if self.turn_bytes < READ_TURN_BYTES && self.backlog.is_empty() && cx.has_memory_for(ticket)
+        {
             self.serve(cx, read);
         } else {
             ticket.reservation.classify(|| ReadSize::of_work(cx.replica.machine(), &read.work));

@@ -148,7 +148,7 @@ impl Extend<Watch> for FairQueue<Watch> {
 pub(crate) struct Watches {
     ready: FairQueue<Watch>,
     /// The watches that wait for memory. They keep no changes, and look them up again.
-    without_room: FairQueue<Watch>,
+    without_memory: FairQueue<Watch>,
     /// The watches that need changes from the sstables.
     searches: Searches,
     results: SearchResults,
@@ -182,7 +182,7 @@ impl Watches {
     /// Whether a turn would find something to do without any event.
     pub fn has_runnable(&self, cx: &Context) -> bool {
         !self.ready.is_empty()
-            || self.without_room.has_next_within(cx)
+            || self.without_memory.has_next_within(cx)
             || self.authorized_to.is_some()
             || self.waiting.is_behind()
     }
@@ -304,7 +304,7 @@ impl Watches {
         while steps > 0 && turn_bytes < READ_TURN_BYTES {
             // The watches that have waited for memory get it first, but only for half of the turn.
             let is_early = turn_bytes < READ_TURN_BYTES / 2;
-            let oldest = if is_early { self.without_room.pop_within(cx) } else { None };
+            let oldest = if is_early { self.without_memory.pop_within(cx) } else { None };
             let Some(watch) = oldest.or_else(|| self.ready.pop()) else { break };
             let requester = watch.ticket.requester();
             let first = cx.out.len();
@@ -387,9 +387,9 @@ impl Watches {
         if is_recent {
             let found = cx.replica.apply.recent_changes.read(&watch.question(last), steps);
             // A delay would add nothing to a reply that is full.
-            let has_room = found.through >= last
+            let has_memory = found.through >= last
                 && found.changes.iter().map(Change::size).sum::<usize>() < watch.max_bytes;
-            if let Some(newest) = found.changes.last().filter(|_| has_room && !is_stopping) {
+            if let Some(newest) = found.changes.last().filter(|_| has_memory && !is_stopping) {
                 let Some(admitted) = self.pacing.admit(cx.now, watch, newest.seq) else {
                     return;
                 };
@@ -460,19 +460,19 @@ impl Watches {
     /// Answers a watch, unless its reply is large and has no memory.
     fn reply_or_wait(&mut self, cx: &mut Context, watch: Watch, found: Changes) {
         // While memory is short, the driver may replace any reply with changes by `BUSY`.
-        let has_room = cx.has_room_for(&watch.ticket);
-        if !has_room && report_progress(cx, &watch) {
+        let has_memory = cx.has_memory_for(&watch.ticket);
+        if !has_memory && report_progress(cx, &watch) {
             return;
         }
         let size = ReadSize::of_bytes(found.changes.iter().map(Change::size).sum());
-        if size == ReadSize::Small || has_room {
+        if size == ReadSize::Small || has_memory {
             self.catch_up.replied(cx.now, &watch, found.through, cx.replica.machine().last_seq());
             return end_watch(cx, &watch, found);
         }
 
         let Slot { user, origin, .. } = *watch.ticket;
         let watch = Watch { was_delayed: true, has_waited_for_previous: false, ..watch };
-        self.without_room.push((user, size, origin.conn), watch);
+        self.without_memory.push((user, size, origin.conn), watch);
     }
 
     /// Answers the waiting watches of clients that may no longer read their range.
@@ -588,7 +588,7 @@ impl Feature for Watches {
         self.searches.drop_cancelled();
         self.previous.retain(is_open);
         self.early.retain(is_open);
-        self.without_room.retain(is_open);
+        self.without_memory.retain(is_open);
     }
 
     fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {

@@ -10,7 +10,7 @@ use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::barrier;
 use crate::requests::context::Context;
-use crate::requests::rooms::Shortage;
+use crate::requests::member_space::Shortage;
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
@@ -46,7 +46,7 @@ pub(super) fn check(
     let ahead = backlog.turn_bytes + backlog.proposal_bytes;
     check_uncommitted(cx, arrival.user, batch, ahead)?;
     check_space(cx, batch, txn)?;
-    check_room_of_majority(cx, batch, txn, ahead)?;
+    check_space_of_majority(cx, batch, txn, ahead)?;
     barrier::check_write(cx, batch.as_bytes())?;
     backlog.throttle.check(cx, arrival, batch.as_bytes().len(), backlog.turn_bytes)?;
     if txn.is_some() {
@@ -135,7 +135,7 @@ pub(super) fn check_space(
         _ if has_alarm => "a client has raised the alarm NOSPACE; reads and deletes still work. \
             Clear the alarm with etcdctl alarm disarm"
             .to_owned(),
-        _ if bytes >= LARGE_WRITE_BYTES && !cx.replica.has_room_for(bytes) => format!(
+        _ if bytes >= LARGE_WRITE_BYTES && !cx.replica.has_space_for(bytes) => format!(
             "the disk has no room to log and flush a write of {bytes} bytes; smaller writes, reads, \
              and deletes still work"
         ),
@@ -149,14 +149,14 @@ pub(super) fn check_space(
 }
 
 /// Refuses a put that a majority of the voters could not store.
-pub(super) fn check_room_of_majority(
+pub(super) fn check_space_of_majority(
     cx: &mut Context,
     batch: &BatchRef<'_>,
     txn: Option<&Txn>,
     ahead: usize,
 ) -> Result<(), Refusal> {
     let bytes = batch.as_bytes().len();
-    let shortage = cx.rooms.shortage(cx.now, &cx.replica, ahead, bytes);
+    let shortage = cx.member_space.shortage(cx.now, &cx.replica, ahead, bytes);
     let Some(shortage) = shortage.filter(|_| is_put(batch, txn)) else { return Ok(()) };
 
     Err(match shortage {
@@ -167,7 +167,7 @@ pub(super) fn check_room_of_majority(
             cx.admission.busy(Effect::NotApplied, BusyReason::Commit, ROOM_RETRY_MS, message)
         }
         Shortage::Lasting(node) => {
-            cx.rooms.note_refusal(cx.now, bytes);
+            cx.member_space.note_refusal(cx.now, bytes);
             let message = format!(
                 "the majority needs node {node}, whose disk has no room for a write of {bytes} \
                  bytes; reads and deletes still work"

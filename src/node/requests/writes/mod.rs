@@ -164,7 +164,7 @@ impl Writes {
     pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
         ticket.set_state(State::Unconfirmed(Stage::Queue));
         *self.written.entry(ticket.user).or_default() += batch.as_bytes().len() as u64;
-        if self.held.is_empty() && self.has_room(batch.as_bytes().len()) {
+        if self.held.is_empty() && self.fits_window(batch.as_bytes().len()) {
             self.turn.add(ticket, batch);
         } else {
             self.held.push(Pending { ticket, batch: Bytes::copy_from_slice(batch.as_bytes()) });
@@ -185,12 +185,12 @@ impl Writes {
         self.turn.bytes() + self.held.bytes()
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
+    fn fits_window(&self, bytes: usize) -> bool {
         self.unplaced_bytes.is_none_or(|it| self.window.admits(it + self.turn.bytes(), bytes))
     }
 
-    fn has_room_for_held(&self) -> bool {
-        self.held.next_bytes().is_some_and(|bytes| self.has_room(bytes))
+    fn held_fits_window(&self) -> bool {
+        self.held.next_bytes().is_some_and(|bytes| self.fits_window(bytes))
     }
 
     fn measure_window(&mut self, cx: &Context) {
@@ -206,7 +206,7 @@ impl Writes {
         }
 
         let takes_all = is_stopping || self.forwarding.gives_up(cx);
-        while (takes_all || self.has_room_for_held())
+        while (takes_all || self.held_fits_window())
             && let Some(Pending { ticket, batch }) = self.held.pop()
         {
             self.turn.add(ticket, BatchRef::of_valid(&batch));
@@ -479,7 +479,7 @@ impl Writes {
 
 impl Feature for Writes {
     fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        if self.has_room_for_held() {
+        if self.held_fits_window() {
             return Some(Nanos::ZERO);
         }
         if !self.turn.has_writes() && self.forwarding.is_idle() {
@@ -576,14 +576,14 @@ fn check_space_again(
     ahead: usize,
 ) -> Result<(), Refusal> {
     let is_full = cx.replica.space.log_is_full() || cx.replica.rows().alarms().is_raised();
-    if !is_full && cx.rooms.shortage(cx.now, &cx.replica, ahead, batch.len()).is_none() {
+    if !is_full && cx.member_space.shortage(cx.now, &cx.replica, ahead, batch.len()).is_none() {
         return Ok(());
     }
     let (batch, txn) = (BatchRef::of_valid(batch), ticket.txn.as_deref().map(|txn| &**txn));
     if is_full {
         checks::check_space(cx, &batch, txn)?;
     }
-    checks::check_room_of_majority(cx, &batch, txn, ahead)
+    checks::check_space_of_majority(cx, &batch, txn, ahead)
 }
 
 /// The log keeps the payloads in memory. If they are less than half of the `shared_bytes` of their

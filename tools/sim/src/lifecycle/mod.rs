@@ -12,7 +12,7 @@
 //! | `clients`, `memory`, `calls` | Clients that keep their sessions, leases, and revisions |
 //! | `programs` | Programs that use the real client library, and its rules |
 //! | `promises` | What a cluster inherits from its source, and the rules for its replies |
-//! | `clusters` | The descent of clusters, and the rules for numbers that must never repeat |
+//! | `clusters` | The lineage of clusters, and the rules for numbers that must never repeat |
 //! | `states`, `peer_calls` | The rules for the states of a node, and what has reached it |
 //! | `changes` | The rules for promotions and removals |
 //! | `rules` | Passes each step of a node to these rules |

@@ -10,7 +10,7 @@ use crate::world::{Deployment, Flags};
 use beachdb_base::hash::key_hash;
 use beachdb_base::{ClusterUid, LogIndex, ReplicaId};
 use beachdb_node::NodeState;
-use beachdb_node::handshake::Remarks;
+use beachdb_node::handshake::HelloExtensions;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::peer::{self, PeerFrame};
 use bytes::Bytes;
@@ -154,7 +154,7 @@ fn claim_in(request: &[u8], node: &Node, flags: &Flags) -> Option<Obligation> {
     let (is_etcd, name) = (flags.is_etcd, flags.member_name());
     let Ok(PeerFrame::Hello(hello)) = peer::decode(first_frame(request)?) else { return None };
     let is_planned = hello.features & INVITATION != 0;
-    let is_named = Remarks::parse(&hello.software).name == Some(key_hash(name.as_bytes()));
+    let is_named = HelloExtensions::parse(&hello.software).name == Some(key_hash(name.as_bytes()));
     let is_meant = is_planned
         || is_etcd && (node.is_blank() || is_named)
         || hello.wanted == node.replica().node;

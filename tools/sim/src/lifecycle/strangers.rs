@@ -148,7 +148,7 @@ fn retired_boots(site: &mut Site, reused: usize, retired: usize) -> Verdict {
 /// Whether the node in one slot has applied the name of the member in another one.
 fn knows_name(site: &Site, slot: usize, member: usize) -> bool {
     let number = site.machine(member).replica().map_or(NodeId::ZERO, |replica| replica.node);
-    site.node(slot).is_some_and(|node| node.remarks(number).name.is_some())
+    site.node(slot).is_some_and(|node| node.extensions(number).name.is_some())
 }
 
 /// The members keep claiming the address, and both clusters must serve.

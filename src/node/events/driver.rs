@@ -6,7 +6,7 @@ use crate::cluster::listed::{self};
 use crate::cluster::{Cluster, formation, inquiry, survey};
 use crate::identity::{Claim, IdentityFile};
 use crate::replica::Phase;
-use crate::replica::handshake::{self, Call, Receiver, Remarks};
+use crate::replica::handshake::{self, Call, HelloExtensions, Receiver};
 use crate::replica::lifecycle::Cause;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
@@ -83,14 +83,14 @@ impl Node {
 
     /// What this node adds to its HELLO for the member `to`.
     #[must_use]
-    pub fn remarks(&self, to: NodeId) -> Remarks {
+    pub fn extensions(&self, to: NodeId) -> HelloExtensions {
         let replica = &self.cx.replica;
         let member = replica.raft().membership().member(to);
         let entry = member.and_then(|member| replica.rows().roster().get(member.replica));
         let name = entry.filter(|it| !it.name.is_empty()).map(|it| handshake::hash_of(&it.name));
         let (alone_since, voters_since) = (replica.alone_since(), replica.voters_since());
         let is_mixed = self.cluster.mixed_tokens.contains(to);
-        Remarks { name, alone_since, voters_since, is_mixed, ..Remarks::default() }
+        HelloExtensions { name, alone_since, voters_since, is_mixed, ..HelloExtensions::default() }
     }
 
     /// Reports that a member has refused a HELLO as [outdated](handshake::OUTDATED). `alone_since`
@@ -262,10 +262,10 @@ impl Node {
     /// Takes a member's pulse. `is_returned` means that it arrived on a link that this node dialed.
     pub fn receive_pulse(&mut self, now: Nanos, from: ReplicaId, pulse: Pulse, is_returned: bool) {
         self.health.receive(now, from, pulse, is_returned);
-        self.cx.rooms.receive(now, &self.cx.replica, from, &pulse);
+        self.cx.member_space.receive(now, &self.cx.replica, from, &pulse);
         if self.cx.replica.raft().leader() == Some(from) {
             let wanted_bytes = pulse.room.map_or(0, |room| room.wanted_bytes);
-            self.cx.replica.space.make_room_for(from, wanted_bytes);
+            self.cx.replica.space.free_space_for(from, wanted_bytes);
         }
         self.cx.replica.set_timeout_of(from, pulse.election_timeout_ns);
         self.cx.replica.set_idle(from, pulse.is_idle);

@@ -1,4 +1,4 @@
-//! [`Dating`]: the leader records when it has applied a sequence number.
+//! [`TimeMarks`]: the leader records when it has applied a sequence number.
 //!
 //! It proposes a [`TimeMark`] about once a second, if keys have changed. The mark names the last
 //! change, so the last write before a pause gets its exact time.
@@ -15,13 +15,13 @@ use beachdb_base::{Nanos, SequenceNumber};
 const EVERY_NS: u64 = 1_000_000_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct Dating {
+pub(crate) struct TimeMarks {
     /// The last sequence number, and when this node applied it.
     last: (SequenceNumber, Nanos),
     next_mark: Nanos,
 }
 
-impl Dating {
+impl TimeMarks {
     /// The mark of the last change, by this node's clock.
     pub fn newest(&self, core: &Core, now: Nanos) -> Option<TimeMark> {
         let seq = core.machine.last_seq();

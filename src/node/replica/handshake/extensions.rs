@@ -1,4 +1,4 @@
-//! [`Remarks`]: the facts in HELLO for which its layout has no field.
+//! [`HelloExtensions`]: the facts in HELLO for which its layout has no field.
 //!
 //! The layout never changes, and a claim must count before any reply. So these facts follow the
 //! name of the software as words of the form `NAME=HEX`, which older versions ignore.
@@ -27,7 +27,7 @@ pub enum Flags {
 
 /// An older version sends none of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Remarks {
+pub struct HelloExtensions {
     /// The hash of the sender's `--initial-cluster-token`.
     pub token: Option<u64>,
     /// The hash of the name that the called member has in the sender's roster.
@@ -42,7 +42,7 @@ pub struct Remarks {
     pub is_mixed: bool,
 }
 
-impl Remarks {
+impl HelloExtensions {
     /// Appends the words to the name of the software.
     pub(super) fn after(self, mut software: String) -> String {
         let words = [

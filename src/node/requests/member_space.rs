@@ -1,11 +1,11 @@
-//! [`Rooms`]: the disk space of the other members, against which the leader checks each put.
+//! [`MemberSpace`]: the disk space of the other members, against which the leader checks each put.
 //!
-//! A follower drops a put for which it has no room. If the majority needs that follower, the put
-//! blocks all later entries, even the deletes that could make room. So it must not enter the log.
+//! A follower drops a put for which it has no space. If the majority needs that follower, the put
+//! blocks all later entries, even the deletes that could free some. So it must not enter the log.
 //!
 //! Invariants:
-//! - A put is refused only if a voter has recently reported too little room, and the voters with
-//!   room do not form a majority. Silence alone causes no refusal.
+//! - A put is refused only if a voter has recently reported too little space, and the voters with
+//!   space do not form a majority. Silence alone causes no refusal.
 //! - A member whose pulse has no `Room` counts as having enough.
 //! - Each pulse replaces the sender's last report, so a refusal ends with its cause.
 
@@ -19,13 +19,13 @@ use std::collections::BTreeMap;
 
 /// A voter that has been silent for this long is not expected back before a write's deadline.
 const GONE_NS: u64 = DEFAULT_DEADLINE_MS * 1_000_000;
-/// The followers make room for a refused put for this long. They need a few seconds to give up all
+/// The followers make space for a refused put for this long. They need a few seconds to give up all
 /// space that they can.
 const WANTED_NS: u64 = 10_000_000_000;
 
 /// The last report of each other member.
 #[derive(Debug, Default)]
-pub(crate) struct Rooms {
+pub(crate) struct MemberSpace {
     reports: BTreeMap<ReplicaId, Report>,
     /// When the first pulse arrived. A member that has sent none has been silent since then.
     first_at: Option<Nanos>,
@@ -45,10 +45,10 @@ struct Report {
     next: (LogIndex, u64),
 }
 
-/// Why the majority cannot take a put. It names a voter without room.
+/// Why the majority cannot take a put. It names a voter without space.
 #[derive(Debug)]
 pub(crate) enum Shortage {
-    /// The room may suffice after the writes in flight are flushed, or when a voter is back.
+    /// The space may suffice after the writes in flight are flushed, or when a voter is back.
     Passing(NodeId),
     /// The voter needs more space.
     Lasting(NodeId),
@@ -59,13 +59,13 @@ const fn timeout_ns(replica: &Replica) -> u64 {
 }
 
 impl Report {
-    /// Whether it has room for `bytes`, after the entries that it had not applied yet.
-    fn has_room_after_log(&self, replica: &Replica, bytes: u64) -> bool {
+    /// Whether it has space for `bytes`, after the entries that it had not applied yet.
+    fn has_space_after_log(&self, replica: &Replica, bytes: u64) -> bool {
         replica.space.all_logged_bytes() - self.covered_bytes + bytes <= self.room_bytes
     }
 }
 
-impl Rooms {
+impl MemberSpace {
     pub fn receive(&mut self, now: Nanos, replica: &Replica, from: ReplicaId, pulse: &Pulse) {
         let members = replica.raft().membership();
         self.reports.retain(|id, _| members.replica(*id).is_some());
@@ -95,7 +95,7 @@ impl Rooms {
         }
     }
 
-    /// The size of the put for which the followers should make room; 0 if there is none.
+    /// The size of the put for which the followers should make space; 0 if there is none.
     pub const fn wanted_bytes(&self, now: Nanos) -> u64 {
         if now.0 < self.wanted.1.0 { self.wanted.0 } else { 0 }
     }
@@ -109,7 +109,7 @@ impl Rooms {
         bytes: usize,
     ) -> Option<Shortage> {
         let all_bytes = (replica.raft().uncommitted_bytes() + ahead + bytes) as u64;
-        let lacks_room = |report: &Report| !report.has_room_after_log(replica, all_bytes);
+        let lacks_room = |report: &Report| !report.has_space_after_log(replica, all_bytes);
         if !self.reports.values().any(lacks_room) || !replica.leads() {
             return None;
         }
@@ -121,7 +121,7 @@ impl Rooms {
     }
 
     /// Returns a voter that `lacks_room`, if the voters with room do not form a majority. An
-    /// unreachable voter counts as having room until it has been silent for `patience_ns`.
+    /// unreachable voter counts as having space until it has been silent for `patience_ns`.
     fn needed_voter(
         &self,
         now: Nanos,
