@@ -128,6 +128,7 @@ impl Hosting {
         }
         let ticket = cx.admit(arrival)?;
         ticket.set_state(State::Started);
+        ticket.late_message.set(Some("the deadline passed, but the command continues".into()));
         self.is_busy.set(true);
 
         let is_busy = Rc::clone(&self.is_busy);

@@ -67,7 +67,7 @@ pub(super) fn route(node: &mut Node, event: Event) {
         Event::EndOfTurn => {
             // The end of a sync is no longer reported.
             cx.replica.tally_mut().syncing(cx.now, None);
-            cx.admission.turn(cx.now);
+            cx.end_turn();
             requests.serve(cx);
             disk::submit_queued(cx);
         }

@@ -327,7 +327,7 @@ impl Node {
         requests.propose_turn(cx);
         cluster.end_turn(cx, requests);
         requests.flush_turn(cx);
-        cx.admission.turn(cx.now);
+        cx.end_turn();
         cx.admission.overload.record(cx.now, cx.replica.trace_mut());
 
         // 2. While the disk syncs, the committed entries are applied. Reads wait for them.

@@ -2,6 +2,7 @@
 //! request, and the refusals that features share.
 
 use crate::Action;
+use crate::NodeState;
 use crate::Origin;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
@@ -77,6 +78,8 @@ pub(crate) struct Context {
     pub links: Vec<LinkStatus>,
     /// During an event, the driver's list of actions. It is empty between events.
     pub out: Vec<Action>,
+    /// What the node could serve when it last searched for requests to refuse in this turn.
+    searched: Option<(NodeState, bool, bool)>,
     /// The first error that stops the node at the end of this event.
     fatal: Option<FatalError>,
 }
@@ -116,8 +119,26 @@ impl Context {
             commit_route_ns: 0,
             links: Vec::new(),
             out: Vec::new(),
+            searched: None,
             fatal: None,
         }
+    }
+
+    /// Ends a turn's measurements.
+    pub fn end_turn(&mut self) {
+        self.admission.turn(self.now);
+        self.searched = None;
+    }
+
+    /// The requests that the node can no longer serve, as `is_meant` selects them. This visits all
+    /// requests, so it searches only once a turn, and when the node's state changes.
+    pub fn unservable(&mut self, is_meant: impl Fn(&Slot) -> bool) -> Vec<Ticket> {
+        let dir = &self.replica.space.data_dir;
+        let state = (self.replica.state(), dir.is_in_doubt(), dir.has_left_cluster());
+        if self.searched.replace(state) == Some(state) {
+            return Vec::new();
+        }
+        self.table.select(is_meant)
     }
 
     /// Stops the node at the end of this event.

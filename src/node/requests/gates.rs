@@ -60,6 +60,8 @@ struct Queues {
     waiting: FairQueue<TaskId>,
     /// The tasks with a place that wait for their turn.
     running: VecDeque<TaskId>,
+    /// The read that ran last came from `waiting`.
+    was_new: bool,
     taken: usize,
     /// The work of this turn, in bytes.
     spent: usize,
@@ -179,19 +181,19 @@ pub(super) fn begin_turn(cx: &mut Context) {
 }
 
 /// Lets the reads continue while their gates have work left. A new read and a running one
-/// alternate.
+/// alternate, also from one turn to the next.
 pub(super) fn run(cx: &mut Context) {
     for gate in Gate::ALL {
-        let mut prefers_new = true;
         while cx.gates.len(gate) > 0 && cx.gates.spent(gate) < READ_TURN_BYTES {
             let new = next_to_enter(cx, gate);
             let queues = &mut cx.gates.0[gate as usize];
+            let new = new.filter(|_| !queues.was_new || queues.running.is_empty());
+            queues.was_new = new.is_some();
             let next = match new {
-                Some(new) if prefers_new || queues.running.is_empty() => queues.waiting.pop_of(new),
-                _ => queues.running.pop_front(),
+                Some(new) => queues.waiting.pop_of(new),
+                None => queues.running.pop_front(),
             };
             let Some(id) = next else { break };
-            prefers_new = !prefers_new;
             tasks::resume(cx, id);
         }
     }

@@ -316,7 +316,7 @@ impl Requests {
     #[cold]
     pub fn refuse_waiting(&mut self, cx: &mut Context) {
         let is_out = cx.replica.state().is_out_of_service();
-        let refused = cx.table.select(|slot| match slot.state() {
+        let refused = cx.unservable(|slot| match slot.state() {
             State::Unconfirmed(_) => is_out || slot.opcode == Opcode::LeaseRenew,
             State::Proposed(_) | State::Undecided => is_out,
             _ => false,
@@ -372,7 +372,7 @@ impl Requests {
             Opcode::Txn => slot.txn.is_some(),
             opcode => opcode.is_write(),
         };
-        let refused = cx.table.select(|slot| match slot.state() {
+        let refused = cx.unservable(|slot| match slot.state() {
             State::Unconfirmed(_) if is_write(slot) => true,
             State::Unconfirmed(_) => !confirms_reads && slot.opcode != Opcode::LeaseRenew,
             State::Proposed(_) | State::Undecided => has_left,

@@ -131,7 +131,7 @@ impl SmallRanges {
         }
     }
 
-    /// Whether a search has given up since the last call.
+    /// Whether a search has needed many slices since the last call.
     pub const fn take_costly(&mut self) -> bool {
         std::mem::replace(&mut self.was_costly, false)
     }

@@ -1,5 +1,5 @@
-//! [`StaleAttachments`]: an in-memory record of which [attachments](crate::txn::attachments) of a lease
-//! are stale.
+//! [`StaleAttachments`]: an in-memory record of which [attachments](crate::txn::attachments) of a
+//! lease are stale.
 //!
 //! A transaction that adds a key to a full lease must find the lease's stale attachments. The
 //! search reads every key of the lease, while all other writes wait. So the node caches what it

@@ -1,8 +1,8 @@
 //! [`Members`]: every change of the membership, from BeachDB's protocol and from etcd's API.
 //!
 //! A request either waits on its connection to the leader, or in the replicated
-//! [roster](beachdb_store::cluster::roster). The roster accepts requests at any node, and for a node
-//! that does not run yet. Both kinds take the same steps:
+//! [roster](beachdb_store::cluster::roster). The roster accepts requests at any node, and for a
+//! node that does not run yet. Both kinds take the same steps:
 //!
 //! ```text
 //!  ADMIN add ───────┬─▶ probe the address ─▶ AddLearner ─┐

@@ -35,8 +35,8 @@
 //! without it.
 //!
 //! A dropped put blocks all later entries. So each follower reports its room, and the leader
-//! [refuses](crate::requests::member_space) a put that the majority would drop. After a large one, its
-//! followers free space as if they were low, but they do not count as full.
+//! [refuses](crate::requests::member_space) a put that the majority would drop. After a large one,
+//! its followers free space as if they were low, but they do not count as full.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!

@@ -61,6 +61,10 @@ pub(super) fn applied(
     outcome: SessionOutcome,
     kept: Option<&KeptTxn>,
 ) {
+    if !ticket.is_open() {
+        return;
+    }
+
     let has_changed = outcome.first_seq <= outcome.last_seq;
     ticket.set_state(if has_changed { State::Applied } else { State::Local(Stage::Queue) });
     let txn = Arc::clone(ticket.txn.as_ref().expect("the ticket of a transaction"));

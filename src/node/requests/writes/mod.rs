@@ -383,6 +383,7 @@ impl Writes {
             entries.get(place as usize).map(|entry| with_tombstones(&entry.payload, false))
         };
         let mut taken = Vec::new();
+        self.proposed.retain(|(_, ticket)| !ticket.is_cancelled());
         for (index, ticket) in std::mem::take(&mut self.proposed) {
             ticket.set_state(State::Undecided);
             match batch_at(index)
@@ -396,7 +397,7 @@ impl Writes {
     }
 
     fn orphan_proposed(&mut self) {
-        for (index, ticket) in self.proposed.drain(..) {
+        for (index, ticket) in self.proposed.drain(..).filter(|(_, it)| !it.is_cancelled()) {
             ticket.set_state(State::Undecided);
             self.orphans.insert((index, self.term), ticket);
         }
