@@ -299,6 +299,14 @@ impl Engine {
         seq: Option<SequenceNumber>,
         most: usize,
     ) -> Result<GetVersioned, EngineError> {
+        if beachdb_base::planted!(ReadAheadIgnoresWrites)
+            && most == 0
+            && let Some(found) =
+                self.reads.read_ahead.get(self.cx.versions.current(), key, SequenceNumber::MAX)
+        {
+            return Ok(GetVersioned::Ready(found.map(|version| (version, Bytes::new()))));
+        }
+
         let wanted = if most == 0 { Wanted::Version } else { Wanted::Value };
         let copy = |value: &[u8]| Bytes::copy_from_slice(&value[..value.len().min(most)]);
         self.reads.find(&self.cx, key, seq, wanted, copy)

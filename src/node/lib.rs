@@ -77,8 +77,6 @@ mod crash_tests;
 #[cfg(test)]
 mod formation_tests;
 #[cfg(test)]
-mod machine_tests;
-#[cfg(test)]
 mod perf_tests;
 #[cfg(test)]
 mod recover_tests;

@@ -195,13 +195,6 @@ impl Reads {
         let seq = check_seq(cx, seq)?;
         let hidden_below = cx.range_deletes.all().covering(key, seq);
 
-        if beachdb_base::planted!(ReadAheadIgnoresWrites)
-            && matches!(wanted, Wanted::Version)
-            && let Some(found) = self.read_ahead.get(cx.versions.current(), key, seq)
-        {
-            return Ok(GetVersioned::Ready(found.map(|version| (version, Bytes::new()))));
-        }
-
         // Memtables are newer than all sstables, so a version in a memtable ends the search.
         if let Some(found) =
             find_in_memtables(cx.memtables.newest_first(), key, hidden_below..=seq, copy)

@@ -170,6 +170,8 @@ fn read_ahead_does_not_hide_entries_in_between() {
 fn read_ahead_is_bounded() {
     let mut cluster = reading_disk(9);
     flush_tombstones(&mut cluster, (0..3_000).map(|n| format!("k{n}")));
+    // A flush would discard what was read ahead.
+    cluster.hold(1, Lane::Flush, true);
     let origins: Vec<Origin> = (0..3_000)
         .map(|n| {
             let key = format!("k{n}");

@@ -629,15 +629,16 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine_tests::Place;
+    use crate::testing::Cluster;
     use beachdb_base::Membership;
     use beachdb_raft::message::SnapshotMeta;
 
     fn transfer() -> Transfer {
-        let mut place = Place::new(1);
-        place.put("key", "value", None);
-        place.flush();
-        let mut source = place.machine.file_snapshot((LogIndex::ZERO, Membership::new())).unwrap();
+        let mut cluster = Cluster::alone(1, |_| {});
+        cluster.put_now(1, "key", "value");
+        cluster.driver(1).flush();
+        let machine = cluster.driver(1).node.machine_mut();
+        let mut source = machine.file_snapshot((LogIndex::ZERO, Membership::new())).unwrap();
         source.meta = Arc::new(SnapshotMeta { bytes: 10_000, ..(*source.meta).clone() });
         Transfer::new(Nanos::ZERO, (1, 1), 4_000, source)
     }

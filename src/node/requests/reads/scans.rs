@@ -113,6 +113,16 @@ pub(super) async fn scan(ticket: &Slot, mut plan: Box<ScanPlan>) -> Result<Respo
     plan.snapshot = snapshot.0;
     gates::enter(Gate::Scans, ticket, |machine| ReadSize::of_scan(machine, &plan)).await;
 
+    // The box keeps the many tasks that wait at the gate small.
+    Box::pin(read_page(ticket, plan, applied)).await
+}
+
+async fn read_page(
+    ticket: &Slot,
+    plan: Box<ScanPlan>,
+    applied: SequenceNumber,
+) -> Result<Response, Refusal> {
+    let snapshot = Snapshot(plan.snapshot);
     let ScanPlan { mut limit, mut max_bytes, keys_only, .. } = *plan;
     let mut pager = Pager::of_range(&plan.start, plan.end.as_deref(), plan.reverse);
     let mut entries = Vec::new();

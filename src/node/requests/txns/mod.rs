@@ -83,7 +83,8 @@ pub(super) fn applied(
             let mut reader = Reader::new(ticket, &txn, before, after);
             with(|cx| reader.pin_states(cx, &summary))?;
             gates::enter(Gate::Txns, ticket, |machine| ReadSize::of_txn(machine, &txn)).await;
-            reader.read_all(&summary).await
+            // The box keeps the many tasks that wait at the gate small.
+            Box::pin(reader.read_all(&summary)).await
         }),
     }
 }
@@ -132,9 +133,12 @@ pub(super) fn read(cx: &mut Context, ticket: &Ticket, txn: Arc<DecodedTxn>) -> R
     tasks::serve(cx, Rc::clone(ticket), async move |ticket| {
         let Snapshot(seq) = with(Snapshot::pin_present);
         gates::enter(Gate::Txns, ticket, |machine| ReadSize::of_txn(machine, &txn)).await;
-        let mut reader = Reader::new(ticket, &txn, seq, seq);
-        let summary = reader.compare().await?;
-        reader.read_all(&summary).await
+        let reads = async {
+            let mut reader = Reader::new(ticket, &txn, seq, seq);
+            let summary = reader.compare().await?;
+            reader.read_all(&summary).await
+        };
+        Box::pin(reads).await
     });
     Ok(())
 }

@@ -34,6 +34,8 @@ use std::sync::Arc;
 mod lookup;
 pub mod small_ranges;
 mod snapshot;
+#[cfg(test)]
+pub(crate) mod tests;
 
 pub use crate::kv::lookup::*;
 pub use crate::kv::snapshot::{SnapshotSink, SnapshotSource};

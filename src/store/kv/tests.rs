@@ -1,8 +1,6 @@
 //! The state machine without a node: its rows, its history, and the transfer of its snapshots.
 
-use crate::ReadFault;
-use crate::SliceRange;
-use crate::test_requests::put_batch;
+use super::*;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, ChangesOf};
 use beachdb_base::{
@@ -13,19 +11,23 @@ use beachdb_engine::JobOutcome;
 use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::sim::{self, SimHandles};
 use beachdb_env::{Completion, Env, Lane};
-use beachdb_store::kv::Machine;
-use beachdb_store::kv::*;
 use bytes::Bytes;
 use std::sync::Arc;
 
 type Rows = Vec<(Vec<u8>, Bytes)>;
+
+pub(crate) fn put_batch(key: &str, value: &str) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    batch.put(key.as_bytes(), value.as_bytes()).unwrap();
+    batch
+}
 
 fn open(env: &Env) -> Machine {
     Machine::new(Engine::open(env, EngineOptions::new("db/engine")).unwrap())
 }
 
 /// One machine in a world of its own.
-pub(super) struct Place {
+pub(crate) struct Place {
     env: Env,
     sim: SimHandles,
     pub machine: Machine,
@@ -38,7 +40,7 @@ impl Place {
         Self { env, sim, machine }
     }
 
-    pub fn put(&mut self, key: &str, value: &str, row: Option<&str>) {
+    fn put(&mut self, key: &str, value: &str, row: Option<&str>) {
         let batch = put_batch(key, value);
         let user = BatchRef::parse(batch.as_bytes()).unwrap();
         let internal = row.map(|row| InternalOp::put(b"row", row.as_bytes().to_vec()));

@@ -57,6 +57,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 mod kept;
+#[cfg(test)]
+mod model_tests;
 pub mod shares;
 
 /// The byte after [`RESERVED_KEY_PREFIX`] in the keys of sessions and outcomes.
