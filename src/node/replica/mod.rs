@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! raft/       Raft's writes and messages, old entries for followers, the other nodes
-//! apply/      from a committed entry to the state: conditions, transactions, history, splits
-//! rows/       the replicated rows: members, sessions, users, leases, regions
+//! apply/      passes committed entries to the state machine: prefetch, history, splits
 //! snapshots/  snapshots to and from other replicas, and what the log keeps for them
 //! disk/       free space, the data directory, read errors
 //! ```
+//!
+//! The state machine and its rows are in [`beachdb_store`].
 //!
 //! Each part owns its state and its methods, and receives the shared [`Core`] as a parameter. This
 //! file passes events to the parts, and answers questions that concern several of them. Each call
@@ -914,7 +915,9 @@ impl Replica {
             let batch = decoded.parse(entry.index, &entry.payload);
             batch.is_ok_and(|batch| is_put(&batch, txn.as_deref().map(|txn| &**txn)))
         };
-        if is_behind || self.space.log_must_not_grow() && entries.iter().any(&mut puts) {
+        let lacks_space =
+            self.space.log_must_not_grow() || self.space.cannot_log(&self.core, entries);
+        if is_behind || lacks_space && entries.iter().any(&mut puts) {
             return true;
         }
 

@@ -272,6 +272,14 @@ impl Space {
             && self.logged_while_low > self.low_log_bytes()
     }
 
+    /// Whether the log could not store these entries anyway. A low follower that catches up may
+    /// receive more at once than it has free, and the attempt would take the engine's last space.
+    pub fn cannot_log(&self, core: &Core, entries: &[Entry]) -> bool {
+        let bytes = || entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>();
+        let lacks = |free: u64| bytes() > free.saturating_add(core.config.segment_bytes);
+        self.is_low() && self.free_now(core).is_some_and(lacks)
+    }
+
     /// Whether a leader may log renewals of leases. They leave half of the protected reserve to
     /// deletes, and all of the log's own reserve. The flush of each second frees their space again.
     pub fn has_space_for_renewals(&self, core: &Core) -> bool {
