@@ -36,9 +36,11 @@ fn range_deletes(n: usize) -> WriteBatch {
 #[test]
 #[ignore = "long"]
 fn a_follower_that_cannot_compact_waits_with_range_deletes_and_goes_on_when_it_can() {
-    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+    let (mut cluster, leader) = Cluster::upgraded(3, tiny);
     let slow = cluster.others(leader)[0];
     let other = cluster.others(leader)[1];
+    // With a member of 0.5.0, small ranges do not become tombstones.
+    cluster.link(leader, other, crate::BASELINE_FEATURES);
     // One table, in whose range all of them lie.
     let mut ends = WriteBatch::new();
     ends.put(b"key-", b"first").unwrap();

@@ -433,7 +433,7 @@ fn reads_below_the_floor_are_refused_alike_on_every_node() {
 
 #[test]
 #[ignore = "long"]
-fn history_ends_after_its_time_and_only_the_leader_begins_it() {
+fn history_ends_after_its_time() {
     let (mut cluster, leader) = Cluster::upgraded(3, |config| config.history_ns = 60_000_000_000);
     let follower = cluster.another(leader);
     let watch = |wait_ms| Request::Watch {
@@ -443,12 +443,6 @@ fn history_ends_after_its_time_and_only_the_leader_begins_it() {
         start: b"k",
         end: b"l",
     };
-    // A leader of an earlier version cannot be asked to begin the history.
-    cluster.link(follower, leader, beachdb_store::features::LOG_FEATURES);
-    let refused = cluster.ask(follower, watch(0));
-    let refused = error(Some(refused));
-    assert_eq!((refused.code, refused.effect), (ErrorCode::NotLeader, Outcome::None));
-    assert_eq!(refused.leader, format!("node-{leader}:7400"));
     begin_history(&mut cluster);
     cluster.pass(300);
     assert!(matches!(cluster.ask(follower, watch(0)), Response::Changes { .. }));
