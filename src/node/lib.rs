@@ -13,7 +13,7 @@
 //! events/     routes commands and events to their owners
 //! cluster/    formation, members, transfers of leadership, splits, checkpoints, checks of files
 //! requests/   requests of clients: admission, throttling, reads, writes, deadlines, replies
-//! replica/    Raft, the log, the state machine, apply, sessions, snapshots, log retention, space
+//! replica/    Raft, the log, apply, snapshots, log retention, space
 //! ```
 //!
 //! A request of a client:
@@ -52,8 +52,8 @@
 //! - The same events at the same times give the same actions.
 //!
 //! # What it does not do
-//! The server owns bytes and connections, Raft decides what a quorum is, and the engine stores the
-//! data. The driver carries messages between nodes.
+//! The server owns bytes and connections, Raft decides what a quorum is, and [`beachdb_store`]
+//! decides what an entry does to the data. The driver carries messages between nodes.
 //!
 //! This crate is internal to BeachDB. Its API may change in any release.
 

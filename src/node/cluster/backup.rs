@@ -40,7 +40,7 @@ const RETRY_MS: u32 = 1_000;
 enum Backup {
     /// A task works for this request.
     Working(Ticket),
-    /// Since this time.
+    /// No request has been open since this time.
     Idle(SnapshotSource, Nanos),
 }
 
@@ -69,7 +69,7 @@ pub(super) const fn value(value: Bytes, applied: SequenceNumber) -> Response {
 }
 
 impl Backups {
-    /// An error is the reply.
+    /// Admits a request for the head or for a piece, or returns its refusal.
     pub fn admit(
         &mut self,
         cx: &mut Context,

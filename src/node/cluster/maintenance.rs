@@ -2,7 +2,7 @@
 //! of every block, and the compaction of a range.
 //!
 //! ```text
-//!  ADMIN checkpoint ─▶ freeze ─▶ flushes, until durable_applied >= the target
+//!  ADMIN checkpoint ─▶ freeze ─▶ flushes, until the last applied entry is durable
 //!                   ─▶ pin ─▶ step, step, … in Lane::Checkpoint ─▶ reply
 //!  ADMIN verify     ─▶ reply; pin ─▶ step, pause for the rate, step, … in Lane::Maintenance
 //!                   ─▶ STATUS shows the result
@@ -98,7 +98,7 @@ pub(crate) struct Maintenance {
     verify: Option<Rc<RefCell<VerifyStatus>>>,
 }
 
-/// Whether a task still holds this status.
+/// Whether the command still runs: its task holds the other reference to the status.
 fn is_running<T>(status: &Rc<T>) -> bool {
     Rc::strong_count(status) > 1
 }

@@ -252,7 +252,7 @@ impl Splits {
             return Err(cx.refuse_stopping(Opcode::Admin));
         } else if !split.leads.is_none_or(still_leads) {
             return Err(cx.no_leader(Opcode::Admin));
-        } else if cx.expires(&split.ticket) || !split.ticket.is_open() {
+        } else if cx.cancel_if_late(&split.ticket) || !split.ticket.is_open() {
             self.take_split(cx);
             return Ok(None);
         }

@@ -119,7 +119,7 @@ impl Transfers {
                  or one that has stopped applying entries, declines leadership: run beachctl doctor";
             Refusal::new(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message).into()
         } else {
-            if cx.expires(ticket) {
+            if cx.cancel_if_late(ticket) {
                 self.handover = None;
             }
             return;

@@ -165,8 +165,8 @@ fn sync_that_spans_a_pause_is_no_stall() {
     cluster.driver(paused).node.note_stand_still(now);
     cluster.pass(1_000);
 
-    let router = cluster.node(paused);
-    let health = serde_json::to_value(router.health.status(&router.cx)).unwrap();
+    let node = cluster.node(paused);
+    let health = serde_json::to_value(node.health.status(&node.cx)).unwrap();
     for field in ["resumed_ms", "longest_sync_ms"] {
         assert!((500..=1_000).contains(&health[field].as_u64().unwrap()), "{health}");
     }

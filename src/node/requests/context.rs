@@ -19,7 +19,7 @@ use crate::requests::leadership::Leadership;
 use crate::requests::member_space::MemberSpace;
 use crate::requests::reads::disk::DiskReads;
 use crate::requests::reads::size::ReadSize;
-use crate::requests::reads::snapshot::Pages;
+use crate::requests::reads::snapshot::PagePins;
 use crate::requests::table::{Slot, State, Table, Ticket};
 use crate::requests::tasks::Tasks;
 use crate::{FatalError, LinkStatus};
@@ -62,7 +62,7 @@ pub(crate) struct Context {
     pub tasks: Tasks,
     pub gates: Gates,
     pub disk: DiskReads,
-    pub pages: Pages,
+    pub pages: PagePins,
     pub access: ConnectionAuth,
     pub routers: Routers,
     pub leadership: Leadership,
@@ -78,7 +78,8 @@ pub(crate) struct Context {
     pub links: Vec<LinkStatus>,
     /// During an event, the driver's list of actions. It is empty between events.
     pub out: Vec<Action>,
-    /// What the node could serve when it last searched for requests to refuse in this turn.
+    /// At this turn's last search in [`Context::unservable`]: the node's state, whether its
+    /// directory was in doubt, and whether it had left the cluster.
     searched: Option<(NodeState, bool, bool)>,
     /// The first error that stops the node at the end of this event.
     fatal: Option<FatalError>,
@@ -108,7 +109,7 @@ impl Context {
             tasks: Tasks::default(),
             gates: Gates::default(),
             disk: DiskReads::default(),
-            pages: Pages::default(),
+            pages: PagePins::default(),
             access: ConnectionAuth::default(),
             routers: Routers::default(),
             leadership: Leadership::default(),
@@ -220,8 +221,9 @@ impl Context {
         self.out.push(Action::Reply { origin, opcode, reply, path });
     }
 
-    /// Gives up a request, and refuses it with the effect that its state implies. Its holder must
-    /// drop it before the end of the event, unless it may be in a log or has a job.
+    /// Gives up a request, and refuses it with the effect that its state implies. A watch with
+    /// progress reports that instead at its deadline. The memory stays reserved until the holders
+    /// drop their tickets.
     #[cold]
     pub fn cancel(&mut self, ticket: &Slot, cause: Cause) {
         let stage = match ticket.state() {
@@ -265,7 +267,7 @@ impl Context {
 
     /// Cancels a request if its deadline has passed. Returns whether it is cancelled.
     #[inline]
-    pub fn expires(&mut self, ticket: &Slot) -> bool {
+    pub fn cancel_if_late(&mut self, ticket: &Slot) -> bool {
         if ticket.deadline <= self.now {
             self.cancel(ticket, Cause::Deadline);
         }

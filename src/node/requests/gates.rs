@@ -1,7 +1,7 @@
-//! [`Gate`]: bounds how many long reads of one kind hold entries, and their work in one turn.
+//! [`Gate`]: bounds how many long reads of one kind hold results, and their work in one turn.
 //!
-//! A read that finds no free place waits in a [`FairQueue`], where it holds no entries. The reads
-//! with a place take turns. Each gate has about [`READ_TURN_BYTES`] of work in a turn, so that a
+//! A read that finds no free place waits in a [`FairQueue`], where it holds no results. The reads
+//! with a place take turns. Each gate may do about [`READ_TURN_BYTES`] of work in a turn, so that a
 //! long read delays no other request. What is left waits for the next turn, which begins at once.
 
 use super::admission::fair_queue::{FairQueue, Requester};
@@ -174,13 +174,13 @@ pub(super) fn leave(cx: &mut Context, place: Place) {
     cx.gates.0[place.gate as usize].taken -= place.count;
 }
 
-/// Gives each gate new work for a turn.
+/// Resets each gate's budget, and lets the reads continue.
 pub(super) fn begin_turn(cx: &mut Context) {
     cx.gates.0.iter_mut().for_each(|queues| queues.spent = 0);
     run(cx);
 }
 
-/// Lets the reads continue while their gates have work left. A new read and a running one
+/// Lets the reads continue while their gates have budget left. A new read and a running one
 /// alternate, also from one turn to the next.
 pub(super) fn run(cx: &mut Context) {
     for gate in Gate::ALL {

@@ -117,7 +117,7 @@ impl Requests {
                 return txns::admit(cx, reads, writes, arrival, *txn, command.is_stale);
             }
             Operation::Watch(watch) => return watches.admit(cx, arrival, watch),
-            _ => unreachable!("the router passes {:?} to another owner", arrival.opcode),
+            _ => unreachable!("the node passes {:?} to another owner", arrival.opcode),
         };
         reads.admit(cx, arrival, work, command.is_stale)
     }
@@ -289,7 +289,8 @@ impl Requests {
         self.serve(cx);
     }
 
-    /// Serves a turn's share of the watches and the reads from the present state.
+    /// Serves a turn's share of the watches and the reads from the present state. It also runs
+    /// after each applied slice, and each call has a new budget.
     pub fn serve(&mut self, cx: &mut Context) {
         self.watches.serve(cx);
         gates::begin_turn(cx);

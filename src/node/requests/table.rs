@@ -1,12 +1,12 @@
 //! [`Table`]: every request from its admission to its reply.
 //!
-//! A request is one [`Slot`]. Whatever works for it or lets it wait holds a [`Ticket`], which is a
-//! counted reference to the slot. The slot's memory stays reserved until the last ticket is
+//! A request is one [`Slot`]. Each queue or task that has the request holds a [`Ticket`], which is
+//! a counted reference to the slot. The slot's memory stays reserved until the last ticket is
 //! dropped, so a write that was answered at its deadline counts until its entry is applied.
 //!
-//! A request ends in one of two ways, both in [`Context`](super::context::Context). Its holder
-//! calls `finish` with the reply, or the node calls `cancel`, which refuses it according to its
-//! [`State`]. The holders then drop the cancelled tickets.
+//! A request gets its reply in one of two ways, both in [`Context`](super::context::Context). Its
+//! holder calls `finish` with the reply, or the node calls `cancel`, which refuses it according to
+//! its [`State`]. The holders then drop the cancelled tickets.
 //!
 //! Invariants, which [`Table::check`] asserts:
 //! - A request is answered exactly once, unless its connection closes first.
@@ -37,13 +37,13 @@ const SPARE_REQUESTS: usize = 256;
 /// The timers of ended requests are removed in bulk, when there are at least so many timers.
 const MIN_TIMERS: usize = 64;
 
-/// A share in a request.
+/// A counted reference to a request. It keeps the request's memory reserved.
 pub(crate) type Ticket = Rc<Slot>;
 
 /// How far a request has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum State {
-    /// It has had no effect, and waits in this stage for this node alone.
+    /// It has had no effect, and needs no other node. It waits in this stage.
     Local(Stage),
     /// It has had no effect, and needs the leader: a write that is in no log, a read without its
     /// read index, or a renewal.
@@ -72,7 +72,8 @@ pub(crate) struct Slot {
     pub path: RefCell<Breakdown>,
     /// The state that a stale read sees. The reply reports its age.
     pub stale: Cell<Option<StaleView>>,
-    /// A watch knows that it has no changes up to here. It reports that instead of its expiry.
+    /// A watch has no changes up to this number. At its deadline, it replies with the number
+    /// instead of an error.
     pub progress: Cell<Option<SequenceNumber>>,
     /// Replaces the usual message at the deadline.
     pub late_message: Cell<Option<Cow<'static, str>>>,

@@ -4,13 +4,13 @@
 //! task while it is polled, and the task reaches it through [`with`].
 //!
 //! A task waits for a [`job`], at a [gate](super::gates), for the [disk](super::reads::disk), or
-//! [`until`] a condition holds. Whatever it waits for polls it again, so there are no wakers.
+//! [`until`] a condition holds. The job's completion or the queue's owner polls the task again, so
+//! there are no wakers.
 //!
 //! Invariants:
 //! - A new task runs at once, until its first `await`.
 //! - The task of a request is dropped when its client no longer waits, but never while its job
-//!   runs. So the job's memory stays reserved. A command that has [started](State::Started) runs to
-//!   its end.
+//!   runs. So the job's memory stays reserved. A command that has [started](State::Started) runs to its end, unless the data directory is in doubt.
 //! - A task's pins and its place at a gate end with it.
 
 use super::context::{Cause, Context};
@@ -29,7 +29,7 @@ use std::task::{self, Poll, Waker};
 scoped_thread_local!(static mut CONTEXT: Context);
 
 slotmap::new_key_type! {
-    /// It is never valid again after its task has ended.
+    /// Identifies a task. An id is never reused.
     pub(crate) struct TaskId;
 }
 
@@ -187,7 +187,8 @@ pub(crate) fn with<T>(work: impl FnOnce(&mut Context) -> T) -> T {
     CONTEXT.with(work)
 }
 
-/// Waits until the task is resumed. The caller has put its id where that will happen.
+/// Waits until the task is resumed. The caller must first add the task's id to a queue, or submit
+/// its job.
 pub(crate) async fn suspend() {
     let mut has_waited = false;
     let wait = |_: &mut task::Context<'_>| match std::mem::replace(&mut has_waited, true) {

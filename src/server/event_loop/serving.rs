@@ -1,4 +1,6 @@
 //! Reads from the connections that are ready, and passes their requests to the node.
+//!
+//! The replies return through `EventLoop::reply`.
 
 use super::client_table::log_failed;
 use super::dispatcher::Dispatcher;

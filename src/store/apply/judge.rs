@@ -2,8 +2,8 @@
 //! never block the event loop.
 //!
 //! ```text
-//!  append  41 ─▶ a job reads its keys ahead (`prefetch`), so that apply finds them in memory
-//!  apply   41 ─▶ judge (`txn_facts`) ─┬─ decided ─▶ the state changes
+//!  append  41 ─▶ the node prefetches its keys, so that apply finds them in memory
+//!  apply   41 ─▶ judge (`TxnFacts`)  ─┬─ decided ─▶ the state changes
 //!                 ▲                   └─ a fact is not in memory ─▶ a job reads it
 //!                 └──────────────── apply waits at 41 ──────────────┘
 //! ```
@@ -16,7 +16,7 @@
 //! - A retry reads only the row with its outcome. A write that its session refuses reads nothing.
 //! - An installed snapshot invalidates everything here.
 //!
-//! `disk_wait` describes what follows a failed read.
+//! The node runs the jobs, and repeats a failed read.
 
 use crate::apply::{Judged, Outcome, Replicated};
 use crate::features::FEATURE_LEASE_RIGHTS;

@@ -10,7 +10,7 @@
 //! slices of `APPLY_SLICE_BYTES`, so that other work has its turn.
 //!
 //! Apply [waits for the disk](disk_wait) if the entries are no longer in memory, if an entry needs
-//! keys that are not in memory ([`prefetch`], [`txns`], [`small_ranges`]), and during a
+//! keys that are not in memory ([`prefetch`], [`Judge`], [`SmallRanges`]), and during a
 //! [`split`].
 //!
 //! Apply *pauses* in these cases:

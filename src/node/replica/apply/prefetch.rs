@@ -7,7 +7,8 @@
 //!
 //! The keys are noted when their entry is appended to the log, on leaders and followers alike. So
 //! the disk reads them while the entry is synced and replicated. The engine keeps what the job has
-//! found, and looks at later changes first. So a prefetch never changes a verdict.
+//! found, and looks at later changes first. So a prefetch never changes a verdict. A flush or a
+//! compaction discards the results.
 //!
 //! If apply reaches an entry whose keys are still being read, it waits for that job, which serves
 //! many entries at once. If it misses the key of a condition, as in a replay, the keys of its whole
@@ -40,9 +41,9 @@ pub struct ConditionStats {
     pub judged: u64,
     /// Of those, the ones that were not applied because a condition did not hold.
     pub failed: u64,
-    /// Jobs that looked up versions which were not in memory.
+    /// Jobs that read the key of at least one condition.
     pub lookups: u64,
-    /// Keys that they looked up.
+    /// The keys of conditions in these jobs.
     pub keys: u64,
     /// Times that apply waited for such a job.
     pub waits: u64,

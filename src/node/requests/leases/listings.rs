@@ -90,7 +90,8 @@ fn lease_page(cx: &Context, ticket: &Slot, after: LeaseId) -> LeaseReply {
     }
 }
 
-/// Whether a client of etcd's API asks for the lease of another user. Its keys then decide.
+/// Whether a client of etcd's API asks for the lease of another user. The user then needs read
+/// access to its keys.
 fn is_foreign(cx: &Context, ticket: &Slot, id: LeaseId) -> bool {
     let lease = cx.replica.rows().leases().get(id);
     cx.access.is_per_request(ticket.origin.conn)

@@ -8,8 +8,8 @@
 //! The reads that arrive during a round of read index form the next round. It begins after the
 //! reply, or after a short pause if the leader is far away.
 //!
-//! A get from memory is answered at once. Every other read continues as a [task](tasks): see
-//! [`gets`], [`scans`], [`txns`], and [`listings`].
+//! A read of one key or one lease is answered at once if it is in memory. Longer reads continue as
+//! [tasks]: see [`gets`], [`scans`], [`txns`], and [`listings`].
 //!
 //! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory,
 //! or for the disk are in [`FairQueue`]s, so large reads delay neither another user's reads nor
@@ -169,8 +169,8 @@ impl Reads {
         Ok(())
     }
 
-    /// Makes a read of leases stale, if it has arrived in this turn. A released `Request` has no
-    /// flag for that.
+    /// Lets a read of leases skip the read index, if it arrived in this turn. The public `Request`
+    /// has no stale flag for leases.
     pub fn end_wait(&mut self, origin: Origin) {
         let is_meant = |read: &mut Read| {
             read.ticket.origin == origin && matches!(read.work, ReadWork::Leases(_))
@@ -288,7 +288,7 @@ impl Reads {
 
         for read in reads.drain(..) {
             read.ticket.spent(Stage::Apply, cx.now);
-            if cx.expires(&read.ticket) {
+            if cx.cancel_if_late(&read.ticket) {
                 continue;
             }
             if is_refused {
@@ -319,7 +319,7 @@ impl Reads {
     /// Serves a read from what is applied now. Returns the bytes of the values that it has sent.
     fn serve(&mut self, cx: &mut Context, Read { ticket, work, is_stale }: Read) -> usize {
         ticket.spent(Stage::Queue, cx.now);
-        if cx.expires(&ticket) || !ticket.is_open() {
+        if cx.cancel_if_late(&ticket) || !ticket.is_open() {
             return 0;
         }
         if is_stale {
@@ -355,7 +355,7 @@ fn begin_stage(reads: &[Read], ended: Stage, now: Nanos, next: Stage) {
     }
 }
 
-/// Answers a read, or starts its task. The caller replies with an error.
+/// Answers a read, or starts its task. The caller sends the refusal, if there is one.
 #[inline]
 fn execute(cx: &mut Context, ticket: &Ticket, work: ReadWork) -> Result<(), Refusal> {
     // A multi-get chooses its state at its gate, and is checked there.

@@ -15,7 +15,7 @@ use beachdb_store::kv::{Lookup, ReadFault, Slice, SliceRange};
 /// What keeps a state readable for a task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Pin {
-    /// A hold of the state machine.
+    /// The task's own pin in the state machine.
     Own(SequenceNumber),
     /// The pin that an earlier page of a scan has left.
     Page(SequenceNumber),
@@ -32,12 +32,12 @@ impl Pin {
 
 /// The states that are pinned for the next pages of reads.
 #[derive(Default)]
-pub(crate) struct Pages {
+pub(crate) struct PagePins {
     pub scans: WireSnapshots,
     pub txns: WireSnapshots,
 }
 
-impl Pages {
+impl PagePins {
     /// When the first pin expires.
     pub fn next_expiry(&self) -> Option<Nanos> {
         self.scans.next_expiry().into_iter().chain(self.txns.next_expiry()).min()
@@ -112,7 +112,12 @@ impl Snapshot {
     }
 
     /// Leaves the task's own pin, if it has one, to the next page of its client.
-    pub fn keep(self, cx: &mut Context, ticket: &Slot, of: fn(&mut Pages) -> &mut WireSnapshots) {
+    pub fn keep(
+        self,
+        cx: &mut Context,
+        ticket: &Slot,
+        of: fn(&mut PagePins) -> &mut WireSnapshots,
+    ) {
         let pins = &mut cx.tasks.running().pins;
         let Some(at) = pins.iter().position(|pin| *pin == Pin::Own(self.0)) else { return };
         pins.swap_remove(at);

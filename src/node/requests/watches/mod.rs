@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  WATCH ─▶ ready ─┬─ older than the history ────────────────▶ SNAPSHOT_TOO_OLD
-//!             ▲  ▲  ├─ older than the buffer ─▶ search of the sstables ─▶ ready, with its result
+//!            ▲  ▲  ├─ older than the buffer ─▶ search of the sstables ─▶ ready, with its result
 //!            │  │  ├─ changes in the buffer ─▶ perhaps a delay ─▶ reply
 //!            │  │  └─ no change yet ─▶ waiting ─┬─ apply has one ──▶ ready
 //!            │  │                               └─ its time ends ──▶ reply: "no change up to M"
@@ -263,6 +263,7 @@ impl Watches {
             received_at,
             until,
         };
+        // A watch that lags far behind may be held back here.
         self.ready.extend(self.catch_up.admit(cx.now, watch));
         Ok(())
     }
@@ -303,8 +304,8 @@ impl Watches {
         let mut turn_bytes = 0;
         while steps > 0 && turn_bytes < READ_TURN_BYTES {
             // The watches that have waited for memory get it first, but only for half of the turn.
-            let is_early = turn_bytes < READ_TURN_BYTES / 2;
-            let oldest = if is_early { self.without_memory.pop_within(cx) } else { None };
+            let is_first_half = turn_bytes < READ_TURN_BYTES / 2;
+            let oldest = if is_first_half { self.without_memory.pop_within(cx) } else { None };
             let Some(watch) = oldest.or_else(|| self.ready.pop()) else { break };
             let requester = watch.ticket.requester();
             let first = cx.out.len();
@@ -333,7 +334,7 @@ impl Watches {
             watch.until = watch.received_at;
         }
         let ticket = &watch.ticket;
-        if cx.expires(ticket) || !ticket.is_open() {
+        if cx.cancel_if_late(ticket) || !ticket.is_open() {
             return;
         }
         ticket.set_state(State::Local(Stage::Queue));
@@ -387,9 +388,9 @@ impl Watches {
         if is_recent {
             let found = cx.replica.apply.recent_changes.read(&watch.question(last), steps);
             // A delay would add nothing to a reply that is full.
-            let has_memory = found.through >= last
+            let can_grow = found.through >= last
                 && found.changes.iter().map(Change::size).sum::<usize>() < watch.max_bytes;
-            if let Some(newest) = found.changes.last().filter(|_| has_memory && !is_stopping) {
+            if let Some(newest) = found.changes.last().filter(|_| can_grow && !is_stopping) {
                 let Some(admitted) = self.pacing.admit(cx.now, watch, newest.seq) else {
                     return;
                 };

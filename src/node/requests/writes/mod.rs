@@ -78,7 +78,7 @@ fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Slot, batch: &Bytes) {
 /// The writes that are admitted and not applied yet.
 #[derive(Default)]
 pub(crate) struct Writes {
-    held: Held,
+    beyond_window: Held,
     is_held_for_split: bool,
     window: Window,
     /// As of the last turn: the bytes that forwarding has yet to place in a log. It is `None` on
@@ -164,10 +164,11 @@ impl Writes {
     pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
         ticket.set_state(State::Unconfirmed(Stage::Queue));
         *self.written.entry(ticket.user).or_default() += batch.as_bytes().len() as u64;
-        if self.held.is_empty() && self.fits_window(batch.as_bytes().len()) {
+        if self.beyond_window.is_empty() && self.fits_window(batch.as_bytes().len()) {
             self.turn.add(ticket, batch);
         } else {
-            self.held.push(Pending { ticket, batch: Bytes::copy_from_slice(batch.as_bytes()) });
+            self.beyond_window
+                .push(Pending { ticket, batch: Bytes::copy_from_slice(batch.as_bytes()) });
         }
     }
 
@@ -177,12 +178,15 @@ impl Writes {
 
     /// The batches that wait to be proposed.
     pub fn waiting_batches(&self) -> impl Iterator<Item = &[u8]> {
-        self.turn.batches().chain(self.held.batches()).chain(self.forwarding.waiting_batches())
+        self.turn
+            .batches()
+            .chain(self.beyond_window.batches())
+            .chain(self.forwarding.waiting_batches())
     }
 
     /// The bytes of the writes that wait to be proposed.
     fn waiting_bytes(&self) -> usize {
-        self.turn.bytes() + self.held.bytes()
+        self.turn.bytes() + self.beyond_window.bytes()
     }
 
     fn fits_window(&self, bytes: usize) -> bool {
@@ -190,7 +194,7 @@ impl Writes {
     }
 
     fn held_fits_window(&self) -> bool {
-        self.held.next_bytes().is_some_and(|bytes| self.fits_window(bytes))
+        self.beyond_window.next_bytes().is_some_and(|bytes| self.fits_window(bytes))
     }
 
     fn measure_window(&mut self, cx: &Context) {
@@ -201,13 +205,13 @@ impl Writes {
     /// Moves held writes to this turn. A node that stops or gives up forwarding takes all of them.
     fn release_held(&mut self, cx: &Context, is_stopping: bool) {
         self.measure_window(cx);
-        if self.held.is_empty() {
+        if self.beyond_window.is_empty() {
             return;
         }
 
         let takes_all = is_stopping || self.forwarding.gives_up(cx);
         while (takes_all || self.held_fits_window())
-            && let Some(Pending { ticket, batch }) = self.held.pop()
+            && let Some(Pending { ticket, batch }) = self.beyond_window.pop()
         {
             self.turn.add(ticket, BatchRef::of_valid(&batch));
         }
@@ -296,7 +300,7 @@ impl Writes {
         let first = cx.replica.log().last().0.next();
         for Pending { ticket, batch } in writes {
             let place = LogIndex(first.0 + payloads.len() as u64);
-            if cx.expires(&ticket) {
+            if cx.cancel_if_late(&ticket) {
                 continue;
             }
             if let Err(refused) = check_space_again(cx, &ticket, &batch, self.offered_bytes)
@@ -492,7 +496,7 @@ impl Feature for Writes {
     }
 
     fn drop_cancelled(&mut self, cx: &mut Context) {
-        self.held.drop_cancelled();
+        self.beyond_window.drop_cancelled();
         self.turn.drop_cancelled();
         self.forwarding.drop_cancelled();
         // The entry of an orphan may never be decided.
@@ -535,7 +539,7 @@ impl Feature for Writes {
 
     fn connection_closed(&mut self, cx: &mut Context, conn: u64) {
         self.forwarding.redirect(conn, false);
-        self.held.connection_closed(conn);
+        self.beyond_window.connection_closed(conn);
         if self.written.len() > 2 * MAX_USERS {
             let users = cx.replica.rows().users();
             self.written.retain(|id, _| *id == UserId::default() || users.of_id(id.0).is_some());

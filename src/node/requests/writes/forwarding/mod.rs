@@ -346,7 +346,7 @@ impl Forwarding {
             && let Some(write) = self.waiting.pop_front()
         {
             let ticket = &write.ticket;
-            if cx.expires(ticket) {
+            if cx.cancel_if_late(ticket) {
                 continue;
             }
             if let Err(refused) = access::check_write_again(
