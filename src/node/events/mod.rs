@@ -276,8 +276,8 @@ impl Node {
             _ if cx.replica.space.data_dir.is_in_doubt() => lost_directory::wakeups(self),
             phase => [
                 cx.replica.next_wakeup(),
-                requests.next_wakeup(cx),
-                cluster.next_wakeup(cx).into_iter().chain(cx.tasks.due_at()).min(),
+                Some(requests.next_wakeup(cx).min(cluster.next_wakeup(cx))),
+                cx.tasks.due_at(),
                 cx.leadership.until().filter(|_| phase != Phase::Closing),
             ],
         };

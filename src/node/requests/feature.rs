@@ -54,9 +54,8 @@ macro_rules! features {
         impl $name {
             pub fn next_wakeup(
                 &self,
-                cx: &Context,
-            ) -> Option<Nanos> {
-                [$(Feature::next_wakeup(&self.$field, cx)),+].into_iter().flatten().min()
+                cx: &Context) -> Nanos {
+                Nanos::MAX$(.min(Feature::next_wakeup(&self.$field, cx).unwrap_or(Nanos::MAX)))+
             }
 
             pub fn tick(&mut self, cx: &mut Context) {

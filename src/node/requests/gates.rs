@@ -183,6 +183,9 @@ pub(super) fn begin_turn(cx: &mut Context) {
 /// Lets the reads continue while their gates have budget left. A new read and a running one
 /// alternate, also from one turn to the next.
 pub(super) fn run(cx: &mut Context) {
+    if cx.tasks.is_empty() {
+        return;
+    }
     for gate in Gate::ALL {
         while cx.gates.len(gate) > 0 && cx.gates.spent(gate) < READ_TURN_BYTES {
             let new = next_to_enter(cx, gate);
@@ -201,14 +204,16 @@ pub(super) fn run(cx: &mut Context) {
 
 /// Whether a turn would find something to do without any event.
 pub(super) fn has_runnable(cx: &Context) -> bool {
-    Gate::ALL.into_iter().any(|gate| {
-        !cx.gates.0[gate as usize].running.is_empty() || next_to_enter(cx, gate).is_some()
-    })
+    !cx.tasks.is_empty()
+        && Gate::ALL.into_iter().any(|gate| {
+            !cx.gates.0[gate as usize].running.is_empty() || next_to_enter(cx, gate).is_some()
+        })
 }
 
 /// Forgets the tasks that have ended while they waited.
 pub(super) fn drop_ended(cx: &mut Context) {
     for queues in &mut cx.gates.0 {
         queues.waiting.retain(|id| cx.tasks.contains(*id));
+        queues.running.retain(|id| cx.tasks.contains(*id));
     }
 }

@@ -85,6 +85,10 @@ impl Tasks {
         self.job_finished_at
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     pub fn contains(&self, id: TaskId) -> bool {
         self.all.contains_key(id)
     }
@@ -169,6 +173,9 @@ pub(crate) fn deliver(cx: &mut Context, lane: Lane, finished_at: Nanos, job: Tas
 
 /// Lets the sleeping tasks test their conditions.
 pub(crate) fn wake_sleeping(cx: &mut Context) {
+    if cx.tasks.sleeping.is_empty() {
+        return;
+    }
     for (_, id) in std::mem::take(&mut cx.tasks.sleeping) {
         resume(cx, id);
     }
