@@ -68,6 +68,15 @@ impl World {
         Ok(())
     }
 
+    /// Whether an injected fault explains a failed read.
+    fn is_excused(&self, slot: usize, message: &str) -> bool {
+        let machine = &self.machines[slot];
+        // The reply to a retry does not name the fault that the apply step has met. STATUS does.
+        let retry = machine.node().filter(|_| message.contains("the write's first attempt"));
+        let fault = retry.and_then(|node| node.status(machine.clock.local(self.now)).read_fault);
+        excuses::may_fail(machine, fault.as_deref().unwrap_or(message))
+    }
+
     fn check_turn(&mut self, slot: usize) -> Verdict {
         self.witness.borrow_mut().take_verdict()?;
         let replies = std::mem::take(&mut self.witness.borrow_mut().disk_replies);
@@ -77,9 +86,7 @@ impl World {
                     self.check_copy(slot, id, index)?
                 }
                 // A client would ask again, and hide the error.
-                Response::Error(error)
-                    if !excuses::may_fail(&self.machines[slot], &error.message) =>
-                {
+                Response::Error(error) if !self.is_excused(slot, &error.message) => {
                     return broken(
                         "unexpected-read-error",
                         format!("n{}: {}", slot + 1, error.message),
