@@ -55,7 +55,7 @@ pub const FEATURE_TOMBSTONES: u64 = 1 << 34;
 pub const FEATURE_LEASE_RIGHTS: u64 = 1 << 35;
 
 /// The features that begin together, with the first entry of a new cluster or with a later one
-/// ([`new_rules`](crate::replica::new_rules)).
+/// (`replica::new_rules` in the node).
 pub const RULE_FEATURES: u64 = FEATURE_PUT_VERSIONS | FEATURE_TOMBSTONES | FEATURE_LEASE_RIGHTS;
 
 /// The features that log entries and snapshots may need. A node that lacks one cannot be a member.

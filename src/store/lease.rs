@@ -22,7 +22,7 @@
 //! - Nothing here reads a clock. `lease_clock` decides what
 //!   the leader proposes.
 //! - Every lease ends under a sequence number of its own.
-//! - One entry ends at most [`MAX_ENDINGS`] leases, with at most as many attachments as one lease
+//! - One entry ends at most `MAX_ENDINGS` leases, with at most as many attachments as one lease
 //!   may have. The others remain until the next entry.
 
 use crate::features::FEATURE_REVISIONS;

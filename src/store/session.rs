@@ -21,7 +21,7 @@
 //!
 //! Each session and each outcome is stored as one *row*: an internal key in the same engine as the
 //! data. `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*. The memory has
-//! only a bit for each outcome ([`Kept`]), so the apply step reads the row for a retry.
+//! only a bit for each outcome (`Kept`), so the apply step reads the row for a retry.
 //!
 //! Invariants:
 //! - The state in memory is a function of the rows, and the rows change in the same apply as the
@@ -36,7 +36,7 @@
 //! - There are at most `max_sessions` sessions, each with at most [`MAX_SESSION_WINDOW`] outcomes.
 //!   A new session evicts the one whose last use has the lowest log index. A use is the
 //!   registration or an applied write, so no two sessions have the same index. Once users have
-//!   [shares](crate::session::shares), only the sessions of some owners are
+//!   [shares], only the sessions of some owners are
 //!   candidates.
 //!
 //! Sessions do not expire by time. The operations of a retry are not compared with the original

@@ -9,7 +9,7 @@
 //! The caller keeps the state as it is while a job runs: apply waits, and a transaction that
 //! changes nothing reads a snapshot.
 //!
-//! Many or long ranges need several jobs ([`unfinished`]). [`attachments`] asks in the same way
+//! Many or long ranges need several jobs (`unfinished`). [`attachments`] asks in the same way
 //! which keys a lease has.
 //!
 //! Invariants:
@@ -18,7 +18,7 @@
 //! - The ranges of a transaction may contain [`MAX_TXN_RANGE_KEYS`] keys in total, and
 //!   [`MAX_BATCH_BYTES`] bytes of keys and compared values. With more it is refused, on every node,
 //!   because apply waits until all of them are read. Nothing is read after the limit is exceeded.
-//!   A large transaction may delete any number of keys, because it only [`counts`] most of them.
+//!   A large transaction may delete any number of keys, because it only counts most of them.
 
 use crate::history::change_buffer::ChangeBuffer;
 use crate::kv::Machine;

@@ -2,7 +2,7 @@
 //!
 //! Each user has one row, and one more row exists while authentication is required.
 //! `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*. The
-//! [`roles`](crate::user::roles) have their own rows.
+//! [`roles`] have their own rows.
 //!
 //! Invariants:
 //! - The state in memory is a function of the rows, and the rows change when their entry is

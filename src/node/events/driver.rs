@@ -37,8 +37,8 @@ const OLD_CLAIM_NS: u64 = 5_000_000_000;
 /// Other nodes.
 impl Node {
     /// Reports that the process of `peer` has died: its connections have ended, and a new one was
-    /// refused. If it is the leader, an [`Event::Tick`] is due at once, and begins an election. A
-    /// wrong report is safe.
+    /// refused. If it is the leader, a [`Tick`](crate::Event::Tick) is due at once, and begins an
+    /// election. A wrong report is safe.
     pub fn peer_died(&mut self, now: Nanos, peer: ReplicaId) {
         self.cx.replica.peer_died(now, peer);
     }
@@ -664,7 +664,6 @@ impl Node {
     }
 
     /// The engine, for checkers.
-
     #[must_use]
     pub fn engine(&self) -> &Engine {
         self.machine()

@@ -100,7 +100,7 @@ fn summary_of(ticket: &Slot, kept: Option<&KeptTxn>) -> Result<Arc<TxnSummary>, 
             let message = "its result is too large to be kept for a retry";
             Err(unreadable(ticket, ErrorCode::ReplyTooLarge, message))
         }
-        KeptTxn::Refused(refusal) => Err(txn_refusal(refusal.clone())),
+        KeptTxn::Refused(refusal) => Err(txn_refusal(*refusal)),
     }
 }
 
