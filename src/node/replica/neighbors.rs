@@ -4,7 +4,7 @@
 use crate::replica::Replica;
 use beachdb_base::limits::RECOVERED_TERM_STEP;
 use beachdb_base::region::{Region, RegionMap};
-use beachdb_base::{LogIndex, NodeId, RegionId};
+use beachdb_base::{LogIndex, NodeId, RegionId, checksum};
 
 /// What the driver knows about the regions of its process. It is newer than the rows, but only a
 /// hint.
@@ -18,8 +18,9 @@ pub struct Neighbors {
     pub no_room: Option<String>,
 }
 
-/// Changes whenever a replica has new facts about its region.
-pub type RegionVersion = (u64, LogIndex, Option<NodeId>);
+/// Changes whenever a replica has new facts about its region: the epoch, the entry of the members,
+/// a checksum of their addresses, and the leader.
+pub type RegionVersion = (u64, LogIndex, u32, Option<NodeId>);
 
 /// The regions as one replica knows them.
 pub(crate) struct RegionView<'a>(pub(super) &'a Replica);
@@ -59,9 +60,14 @@ impl RegionView<'_> {
         self.number()?;
         let members = self.0.rows().members_at(self.0.machine().applied().0);
         let leader = self.0.raft().leader().map(|leader| leader.node);
+
+        // A link or a newer membership may change an address, although the members stay.
+        let voters = members.into_iter().flat_map(|(_, members)| members.voters());
+        let addresses = voters.filter_map(|voter| self.0.client_address(voter.node));
         Some((
             self.0.rows().regions().own().epoch,
             members.map_or_else(Default::default, |m| m.0),
+            addresses.fold(0, |sum, address| checksum::extend(sum, address.as_bytes())),
             leader,
         ))
     }
