@@ -128,6 +128,8 @@ pub struct Judge {
     pre_granted: Grants,
     /// The membership that an entry sets.
     memberships: BTreeMap<(LogIndex, Term), Membership>,
+    /// The replicas that were members before any entry said so.
+    founders: BTreeSet<ReplicaId>,
     promises: BTreeMap<ReplicaId, Promises>,
     last_state: Vec<RaftState>,
     /// (index, term) of every entry that was sent: its payload's hash, and the term of the entry
@@ -156,6 +158,7 @@ impl Judge {
             granted: BTreeMap::new(),
             pre_granted: BTreeMap::new(),
             memberships: BTreeMap::new(),
+            founders: BTreeSet::new(),
             promises: BTreeMap::new(),
             last_state: vec![RaftState::default(); setup.nodes],
             entries: BTreeMap::new(),
@@ -377,6 +380,9 @@ impl Judge {
                 log.last()
             );
             return broken("membership-is-in-the-log", what);
+        }
+        if index == LogIndex::ZERO && raft.membership().replica(step.replica).is_some() {
+            self.founders.insert(step.replica);
         }
         if index == before.membership {
             return Ok(());
@@ -738,8 +744,8 @@ impl Judge {
             .filter(|((at, term), _)| model.term_at(*at).is_some_and(|known| known.0 == *term))
             .map(|((at, _), members)| (*at, members.replica(step.replica).is_some()));
         // The founders of a region are not in its log, so its first entry may already remove one.
-        let may_be_founder =
-            committed.next().is_none_or(|(at, is_listed)| is_listed || at.0 > applied.0.max(1));
+        let may_be_founder = self.founders.contains(&step.replica)
+            || committed.next().is_none_or(|(at, is_listed)| is_listed || at.0 > applied.0.max(1));
         match committed.find(|(_, is_listed)| *is_listed) {
             Some((added, _)) if !may_be_founder && applied < added => {
                 let what = format!(

@@ -3,6 +3,7 @@
 use super::operator::Errand;
 use super::*;
 use crate::hooks::Node;
+use crate::swarm::{begin_of, nodes_of};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_proto::{Opcode, Request, Response};
 
@@ -114,4 +115,23 @@ fn wiped_disk_may_rejoin_before_its_first_start() {
     for rejoins in [false, true] {
         assert_eq!(world.rebuild(0, 100, rejoins), Ok(()));
     }
+}
+
+#[test]
+fn retry_may_fail_to_read_its_outcome_from_a_faulty_disk() {
+    let (seed, nodes) = (2, nodes_of(2));
+    let options = RunOptions { seed, nodes, minutes: 1.0, begin: begin_of(seed, nodes) };
+    assert_eq!(crate::run::run(&options, None, false).violation, None);
+}
+
+#[test]
+fn founder_that_is_removed_and_added_again_is_no_new_member() {
+    let options = RunOptions { seed: 17_924, nodes: 3, minutes: 1.0 / 3.0, begin: Begin::Given };
+    assert_eq!(crate::run::run(&options, None, false).violation, None);
+}
+
+#[test]
+fn other_regions_of_a_process_learn_an_address_that_returns() {
+    let options = RunOptions { seed: 334, nodes: 5, minutes: 1.0 / 15.0, begin: Begin::Regions };
+    assert_eq!(crate::run::run(&options, None, false).violation, None);
 }
