@@ -18,7 +18,6 @@ use crate::peers::{Me, Peers};
 use crate::{ServerError, nanos};
 use beachdb_base::limits::{LEASE_DRIFT_PPM, MAX_BATCH_OPS};
 use beachdb_base::{ClusterUid, NodeId, RegionId};
-use beachdb_env::os;
 use beachdb_env::{Env, Jobs, Lane};
 use beachdb_node::{FatalError, NodeConfig, OpenError};
 use std::collections::BTreeSet;
@@ -237,7 +236,7 @@ impl RegionLoop {
         }
 
         #[cfg(target_os = "linux")]
-        os::take_turns(true);
+        beachdb_env::os::take_turns(true);
         let result = loop {
             match self.event_loop.step() {
                 Ok(()) => {}
