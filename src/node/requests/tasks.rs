@@ -10,7 +10,8 @@
 //! Invariants:
 //! - A new task runs at once, until its first `await`.
 //! - The task of a request is dropped when its client no longer waits, but never while its job
-//!   runs. So the job's memory stays reserved. A command that has [started](State::Started) runs to its end, unless the data directory is in doubt.
+//!   runs. So the job's memory stays reserved. A command that has [started](State::Started) runs to
+//!   its end, unless the data directory is in doubt.
 //! - A task's pins and its place at a gate end with it.
 
 use super::context::{Cause, Context};
