@@ -128,8 +128,8 @@ pub struct Judge {
     pre_granted: Grants,
     /// The membership that an entry sets.
     memberships: BTreeMap<(LogIndex, Term), Membership>,
-    /// The replicas that were members before any entry said so.
-    founders: BTreeSet<ReplicaId>,
+    /// Whether a replica was a member at its first step, or before the first entry of its log.
+    is_founder: BTreeMap<ReplicaId, bool>,
     promises: BTreeMap<ReplicaId, Promises>,
     last_state: Vec<RaftState>,
     /// (index, term) of every entry that was sent: its payload's hash, and the term of the entry
@@ -158,7 +158,7 @@ impl Judge {
             granted: BTreeMap::new(),
             pre_granted: BTreeMap::new(),
             memberships: BTreeMap::new(),
-            founders: BTreeSet::new(),
+            is_founder: BTreeMap::new(),
             promises: BTreeMap::new(),
             last_state: vec![RaftState::default(); setup.nodes],
             entries: BTreeMap::new(),
@@ -381,9 +381,9 @@ impl Judge {
             );
             return broken("membership-is-in-the-log", what);
         }
-        if index == LogIndex::ZERO && raft.membership().replica(step.replica).is_some() {
-            self.founders.insert(step.replica);
-        }
+        let is_listed = raft.membership().replica(step.replica).is_some();
+        *self.is_founder.entry(step.replica).or_insert(is_listed) |=
+            is_listed && index < log.first_index();
         if index == before.membership {
             return Ok(());
         }
@@ -744,7 +744,7 @@ impl Judge {
             .filter(|((at, term), _)| model.term_at(*at).is_some_and(|known| known.0 == *term))
             .map(|((at, _), members)| (*at, members.replica(step.replica).is_some()));
         // The founders of a region are not in its log, so its first entry may already remove one.
-        let may_be_founder = self.founders.contains(&step.replica)
+        let may_be_founder = self.is_founder.get(&step.replica) == Some(&true)
             || committed.next().is_none_or(|(at, is_listed)| is_listed || at.0 > applied.0.max(1));
         match committed.find(|(_, is_listed)| *is_listed) {
             Some((added, _)) if !may_be_founder && applied < added => {

@@ -135,3 +135,9 @@ fn other_regions_of_a_process_learn_an_address_that_returns() {
     let options = RunOptions { seed: 334, nodes: 5, minutes: 1.0 / 15.0, begin: Begin::Regions };
     assert_eq!(crate::run::run(&options, None, false).violation, None);
 }
+
+#[test]
+fn founder_of_a_region_that_is_added_again_is_no_new_member() {
+    let options = RunOptions { seed: 7_200_699, nodes: 5, minutes: 0.07, begin: Begin::Regions };
+    assert_eq!(crate::run::run(&options, None, false).violation, None);
+}
