@@ -141,7 +141,7 @@ pub fn quoted_cell(text: &str) -> String {
     format!("\"{guard}{}\"", text.replace('"', "\"\""))
 }
 
-/// The reader would replace or trim such a name, so an apostrophe goes before it.
+/// Whether the name needs a leading apostrophe, because the reader would replace or trim it.
 fn name_needs_guard(name: &str) -> bool {
     let rest = name.trim_start_matches('\'');
     rest.is_empty() || rest.trim() != rest

@@ -130,7 +130,7 @@ impl Slot {
 
     /// A write is about to enter a log.
     pub fn propose(&self, state: State) {
-        assert!(!self.is_cancelled(), "its client was told that the write is not applied");
+        assert!(!self.is_cancelled(), "the reply has already reported the write as not applied");
         self.state.set(state);
     }
 

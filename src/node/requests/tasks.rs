@@ -3,9 +3,9 @@
 //! A future cannot keep a borrow of the [`Context`] across an `await`. So the context is lent to a
 //! task while it is polled, and the task reaches it through [`with`].
 //!
-//! A task waits for a [`job`], at a [gate](super::gates), for the [disk](super::reads::disk), or
-//! [`until`] a condition holds. The job's completion or the queue's owner polls the task again, so
-//! there are no wakers.
+//! A task awaits a [`job`], a [gate](super::gates), the [disk](super::reads::disk), or a condition
+//! ([`until`]). The job's completion or the queue's owner polls the task again, so there are no
+//! wakers.
 //!
 //! Invariants:
 //! - A new task runs at once, until its first `await`.
@@ -249,7 +249,7 @@ pub(crate) async fn job<T: Send + 'static>(
     *output.downcast().expect("the job returns this type")
 }
 
-/// The result of a job, for a feature that looks for it at the end of each turn.
+/// The result of a job. Its owner polls it at the end of each turn.
 pub(crate) struct Promise<T>(Rc<Cell<Option<T>>>);
 
 impl<T: Send + 'static> Promise<T> {

@@ -86,7 +86,7 @@ fn writes_pass_at_the_rate_that_the_pressure_says_and_less_of_it_lets_more_pass(
             while let Some((origin, sent)) = open.front().copied()
                 && let Some(response) = cluster.reply(1, origin)
             {
-                assert!(is_written(Some(response)), "at {percent} % nobody is refused");
+                assert!(is_written(Some(response)), "at {percent} % no write is refused");
                 open.pop_front();
                 written += value.len() as u64;
                 longest_ms = longest_ms.max(now(&cluster).since(sent) / MS);

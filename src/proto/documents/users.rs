@@ -27,7 +27,7 @@ pub struct UsersStatus {
 pub struct UserStatus {
     /// The user's name.
     pub name: String,
-    /// Whether the user is an admin, who may do everything.
+    /// Whether the user is an admin. An admin has all rights.
     pub admin: bool,
     /// Whether the user has a token.
     pub token: bool,

@@ -52,7 +52,7 @@ pub struct Replica {
     pub ready: Vec<(ReadId, LogIndex)>,
     pub refused_reads: Vec<ReadId>,
     pub refused_proposals: Vec<ProposeError>,
-    /// The last role that was told.
+    /// The last role that Raft has reported.
     pub told: (Role, Term),
 }
 
@@ -81,7 +81,7 @@ impl Replica {
         }
     }
 
-    /// It, for the checker.
+    /// The checker's view of this replica.
     pub fn seen(&self) -> ReplicaView<'_> {
         let up = self.raft.as_ref().map(|raft| Up {
             role: raft.role(),

@@ -12,7 +12,7 @@
 //! at any replay.
 //!
 //! Invariants:
-//! - Nothing is applied while the job runs, so what it reads is the state before the entry.
+//! - Nothing is applied while the job runs, so the job reads the state before the entry.
 //! - A retry reads only the row with its outcome. A write that its session refuses reads nothing.
 //! - An installed snapshot invalidates everything here.
 //!

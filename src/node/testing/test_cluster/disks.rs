@@ -34,8 +34,8 @@ impl Cluster {
         self.host(node).jobs.hold(lane, held);
     }
 
-    /// Lets the node's disk do this many more operations and then crash, while `run` goes on; how
-    /// many it did, and whether it came to the crash.
+    /// Calls `run`, and crashes the node's disk after this many more operations. Returns the number
+    /// of operations, and whether the disk has crashed.
     pub fn crash_after_operations(
         &mut self,
         node: u64,

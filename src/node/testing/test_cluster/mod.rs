@@ -269,7 +269,7 @@ impl Cluster {
         assert!(self.run_until_or(ms, done), "not within {ms} ms");
     }
 
-    /// The nodes that lead in the highest term in which anybody leads.
+    /// The leaders of the highest term that has a leader.
     pub fn leaders(&self) -> Vec<u64> {
         let nodes = self.running().into_iter().map(|node| self.node(node));
         let Some(newest) = newest_leader(nodes.clone()) else { return Vec::new() };
