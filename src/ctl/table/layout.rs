@@ -117,7 +117,21 @@ impl Layout {
             let quoted = cells.iter().map(|cell| (cell.text, cell.is_quoted));
             self.row_mark.is_some_and(|mark| mark.is_on(table, quoted))
         };
+        // `table scan` writes such a row, and so does a writer that quotes every name of a header.
+        let is_ambiguous = || {
+            let needs_quotes = |cell: &Cell| super::csv::text_cell(cell.text) != cell.text;
+            let as_scanned = |cell: &Cell| {
+                cell.is_quoted && (is_key_name(table, cell.text) || needs_quotes(cell))
+            };
+            self.row_mark.is_some()
+                && !is_marked()
+                && cells.iter().all(as_scanned)
+                && !cells.iter().all(|cell| is_key_name(table, cell.text))
+        };
         match names().all(is_there) && names().nth(1).is_some() {
+            true if same_names(header, cells) && is_ambiguous() => Err(
+                "this line may be a row or a repeated header; remove it, and if it is a row, store it with `table put`",
+            ),
             true if same_names(header, cells) => Ok(!is_marked()),
             true => Err(
                 "the header is repeated with different columns; split the file here, and load each file separately",

@@ -233,6 +233,12 @@ fn invalid_file_is_refused_with_line_and_cause() {
 }
 
 #[test]
+fn row_that_may_be_a_repeated_header_is_refused() {
+    let why = read_with("k", b"k,\"a, b\"\nx,1\n\"k\",\"a, b\"\n", "").unwrap_err();
+    assert!(why.contains("line 3: this line may be a row or a repeated header"), "{why}");
+}
+
+#[test]
 fn ndjson_keeps_its_values() {
     let file = format!("\u{feff}{}\r\n \r\n{}", ROWS[0], ROWS[1].replace("2000", "\"2000\""));
     assert_eq!(
@@ -340,7 +346,7 @@ fn surprises_are_reported() {
         ("Report\nk,v\na,1\n", "the lines above line 2 are skipped"),
         ("k,v\na,1\nK,V\nb,2\n", "line 3 repeats the header"),
         ("k,v\na,1\n\"k\",\"v\"\nb,2\n", "line 3 repeats the header"),
-        ("k,\"a, b\"\nx,1\n\"k\",\"a, b\"\n", "line 3 repeats the header"),
+        ("k,\"a, b\"\nx,1\nk,\"a, b\"\n", "line 3 repeats the header"),
         ("k,\"a, b\"\nx,[1]\n", "its own JSON type"),
         ("k,v\na,17", "check that the file is complete"),
         ("k,v\n", "the file has no rows"),
