@@ -123,10 +123,13 @@ impl Layout {
             let as_scanned = |cell: &Cell| {
                 cell.is_quoted && (is_key_name(table, cell.text) || needs_quotes(cell))
             };
-            self.row_mark.is_some()
-                && !is_marked()
-                && cells.iter().all(as_scanned)
-                && !cells.iter().all(|cell| is_key_name(table, cell.text))
+            let mut keys = cells.iter().filter(|cell| is_key_name(table, cell.text));
+            match self.row_mark {
+                None => keys.all(|key| key.is_quoted && needs_quotes(key)),
+                Some(_) => {
+                    !is_marked() && cells.iter().all(as_scanned) && keys.count() < cells.len()
+                }
+            }
         };
         match names().all(is_there) && names().nth(1).is_some() {
             true if same_names(header, cells) && is_ambiguous() => Err(

@@ -236,6 +236,9 @@ fn invalid_file_is_refused_with_line_and_cause() {
 fn row_that_may_be_a_repeated_header_is_refused() {
     let why = read_with("k", b"k,\"a, b\"\nx,1\n\"k\",\"a, b\"\n", "").unwrap_err();
     assert!(why.contains("line 3: this line may be a row or a repeated header"), "{why}");
+
+    let why = read_with("a;b", b"\"a;b\",v\nx,1\n\"a;b\",v\n", "").unwrap_err();
+    assert!(why.contains("line 3: this line may be a row or a repeated header"), "{why}");
 }
 
 #[test]
