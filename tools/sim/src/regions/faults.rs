@@ -3,7 +3,7 @@
 use super::Verdict;
 use super::models::Models;
 use super::operator::Operator;
-use super::site::{Site, slot_of};
+use super::site::{Place, Site, slot_of};
 use crate::faults::Fault;
 use crate::hooks::Node;
 use crate::shape::between;
@@ -23,11 +23,17 @@ const AIMED_CHANGES: u64 = 70;
 const DOWN_MS: (u64, u64) = (5, 250);
 /// How long the other aimed faults last.
 const AIMED_MS: (u64, u64) = (200, 900);
+/// How long flushes hang on a node that drops a new child. This is enough to remove a member.
+const DROP_MS: u64 = 500;
+/// How long the parent then has to replay the split, before the node gets a new replica.
+const REPLAY_MS: u64 = 300;
 
 /// The faults of a run with regions.
 pub struct Faults {
     /// Faults that wait until their machine reaches the split of this parent.
     aimed: Vec<(NodeId, RegionId, Aimed)>,
+    /// Replicas of children that the operator drops as soon as they run.
+    early_drops: Vec<Place>,
     /// No further fault strikes.
     pub is_stopping: bool,
 }
@@ -76,11 +82,11 @@ pub fn step_of_split(models: &Models, machine: &Machine, region: RegionId) -> Op
 
 impl Faults {
     pub const fn new() -> Self {
-        Self { aimed: Vec::new(), is_stopping: false }
+        Self { aimed: Vec::new(), early_drops: Vec::new(), is_stopping: false }
     }
 
     /// A split of `parent` was asked for.
-    pub fn aim(&mut self, site: &mut Site, parent: RegionId) {
+    pub fn aim(&mut self, site: &mut Site, parent: RegionId, child: RegionId) {
         let nodes: Vec<NodeId> =
             site.replicas_of(parent).map(|replica| replica.replica().node).collect();
         let Some(node) = site.pick(&nodes) else { return };
@@ -94,6 +100,10 @@ impl Faults {
                 isolate(site, node, (100, 700));
             }
             _ => {}
+        }
+
+        if nodes.len() > 1 && site.random.chance(1, 3) {
+            self.early_drops.extend(site.pick(&nodes).map(|node| (node, child)));
         }
     }
 
@@ -109,11 +119,22 @@ impl Faults {
             .into_iter()
             .try_for_each(|(node, _, fault)| strike(site, node, fault))?;
 
-        // The replay of the parent may then reach the split that created the dropped replica.
-        let dropped_on = site.rules().dropped_on.take();
-        if let Some(node) = dropped_on
+        // A restart replays a split only if the parent has not flushed since. So the node's flushes
+        // hang while it drops the child.
+        let started = self.early_drops.extract_if(.., |at| site.replica(*at).is_some()).next();
+        if let Some((node, child)) = started
+            && operator.suspend((node, child), site.now_ms + DROP_MS + REPLAY_MS)
+        {
+            site.note("a child is removed before its parent flushes");
+            let (slot, lane) = (slot_of(node), Lane::Flush as usize);
+            site.world.strike(&Fault::HungLane { slot, lane, ms: DROP_MS })?;
+        }
+
+        // After a crash, the parent may replay the split that created the dropped replica.
+        let dropped = site.rules().dropped.take();
+        if let Some((node, region)) = dropped
             && runs(site, node)
-            && site.random.chance(1, 2)
+            && (operator.is_suspended((node, region)) || site.random.chance(1, 2))
         {
             crash(site, node)?;
         }

@@ -108,8 +108,8 @@ impl Run {
     /// One millisecond.
     fn step(&mut self) -> Verdict {
         self.faults.step(&mut self.site, &mut self.operator)?;
-        if let Some(parent) = self.operator.step(&mut self.site) {
-            self.faults.aim(&mut self.site, parent);
+        if let Some((parent, child)) = self.operator.step(&mut self.site) {
+            self.faults.aim(&mut self.site, parent, child);
         }
         self.clients.step(&mut self.site)?;
         self.site.step()

@@ -14,15 +14,22 @@ use std::collections::{BTreeMap, BTreeSet};
 const CONN: u64 = 100;
 const LOOK_MS: u64 = 15;
 const MOST_SPLITS: u64 = 4;
+/// The limit of repeated splits in a run. Each one uses up a region number.
+const MOST_RETRIES: u64 = 8;
 
 /// The simulated operator, who splits, moves, and repairs regions.
 pub struct Operator {
     /// When the next splits begin, the last one first.
     split_at_ms: Vec<u64>,
+    /// When the last split began, and how many regions there were.
+    last_split: Option<(u64, usize)>,
+    retries: u64,
     /// The requests for a region number, with their deadlines.
     reserving: Vec<(Origin, u64)>,
     /// The nodes that each region should be on.
     goals: BTreeMap<RegionId, BTreeSet<NodeId>>,
+    /// The replica that the operator drops despite its goal, and when its node gets a new one.
+    suspended: Option<(Place, u64)>,
     /// Until then a request to remove a member may be on its way.
     removes_until_ms: u64,
     /// No further split or move begins.
@@ -39,21 +46,26 @@ impl Operator {
         split_at_ms.sort_unstable_by(|a, b| b.cmp(a));
         Self {
             split_at_ms,
+            last_split: None,
+            retries: 0,
             reserving: Vec::new(),
             goals: BTreeMap::new(),
+            suspended: None,
             removes_until_ms: 0,
             is_stopping: false,
             is_content: false,
         }
     }
 
-    /// Returns the region that it has just asked to split.
-    pub fn step(&mut self, site: &mut Site) -> Option<RegionId> {
+    /// Returns the parent and the child of the split that it has just asked for.
+    pub fn step(&mut self, site: &mut Site) -> Option<(RegionId, RegionId)> {
         if site.now_ms.is_multiple_of(LOOK_MS) {
+            self.suspended.take_if(|(_, until_ms)| *until_ms <= site.now_ms);
             let regions: Vec<RegionId> = site.regions();
             let steps: Vec<_> =
                 regions.iter().map(|region| self.next_step(site, *region, &regions)).collect();
-            self.is_content = steps.iter().all(|step| matches!(step, Ok(None)));
+            self.is_content =
+                self.suspended.is_none() && steps.iter().all(|step| matches!(step, Ok(None)));
             for (at, ask) in steps.into_iter().flatten().flatten() {
                 site.ask(CONN, at, &ask, false);
             }
@@ -62,7 +74,8 @@ impl Operator {
         let (origin, deadline_ms) = self.reserving.pop()?;
         match site.take_reply(origin) {
             Some(Response::Written { last_seq, .. }) if !self.is_stopping => {
-                return self.split(site, RegionId(last_seq.0));
+                let child = RegionId(last_seq.0);
+                return self.split(site, child).map(|parent| (parent, child));
             }
             None if site.now_ms < deadline_ms => self.reserving.insert(0, (origin, deadline_ms)),
             _ => {}
@@ -77,7 +90,15 @@ impl Operator {
         else {
             return;
         };
-        if self.split_at_ms.pop_if(|at| *at <= site.now_ms).is_some() {
+
+        // A split is often refused, for example while a member catches up. It is then repeated.
+        let has_failed = self.last_split.is_some_and(|(began_ms, count)| {
+            began_ms + DEADLINE_MS <= site.now_ms && count == regions.len()
+        });
+        let is_retry = has_failed && self.retries < MOST_RETRIES;
+        if is_retry || self.split_at_ms.pop_if(|at| *at <= site.now_ms).is_some() {
+            self.retries += u64::from(is_retry);
+            self.last_split = Some((site.now_ms, regions.len()));
             // Sometimes two splits at once.
             for _ in 0..1 + u64::from(site.random.chance(1, 6)) {
                 self.reserving.push((
@@ -111,7 +132,7 @@ impl Operator {
             0 => Some(Ask::Admin(AdminRequest::Transfer(None))),
             1 => Some(Ask::Checkpoint(format!("checkpoint-{child}"))),
             2 if has_peers && other != leader.0 && self.is_content => {
-                self.removes_until_ms = site.now_ms + DEADLINE_MS;
+                self.removes_until_ms = self.removes_until_ms.max(site.now_ms + DEADLINE_MS);
                 Some(Ask::Admin(AdminRequest::Remove(other)))
             }
             _ => None,
@@ -147,10 +168,16 @@ impl Operator {
         if !leader.is_ready() || status.membership_index > leader.applied() {
             return Err(());
         }
-        let goal = self
+        let mut goal = self
             .goals
             .entry(region)
-            .or_insert_with(|| members.members().map(|member| member.replica.node).collect());
+            .or_insert_with(|| members.members().map(|member| member.replica.node).collect())
+            .clone();
+        // A region never loses its last member.
+        if goal.len() > 1 {
+            goal.retain(|node| !self.is_suspended((*node, region)));
+        }
+
         for node in goal.iter().copied() {
             let running = site.replica((node, region)).map(Node::replica);
             let command = match (running, members.member(node)) {
@@ -203,6 +230,24 @@ impl Operator {
         };
         let receiver = regions.iter().filter(|other| **other != own.id).find(is_outdated)?;
         Some((leader_place(site, *receiver)?, Ask::Locate(own.to_bytes())))
+    }
+
+    /// Begins to remove and drop a replica. Its node gets no new one before `until_ms`. Returns
+    /// false if the operator refuses.
+    pub fn suspend(&mut self, (node, region): Place, until_ms: u64) -> bool {
+        // A node without any region could not be reached again.
+        let keeps_one = self.goals.iter().any(|(id, goal)| *id != region && goal.contains(&node));
+        if self.suspended.is_some() || !keeps_one {
+            return false;
+        }
+        self.suspended = Some(((node, region), until_ms));
+        self.removes_until_ms = until_ms + DEADLINE_MS;
+        self.is_content = false;
+        true
+    }
+
+    pub fn is_suspended(&self, at: Place) -> bool {
+        self.suspended.is_some_and(|(suspended, _)| suspended == at)
     }
 
     /// Whether a node may lose its disk now: every region keeps a majority, and region 1 takes the

@@ -6,7 +6,6 @@ use super::models::Models;
 use super::site::{Place, slot_of};
 use crate::hooks::{LoopId, Node, Step, StepKind, Verdict, broken};
 use crate::world::{DATA_DIR, Machine, World};
-use beachdb_base::NodeId;
 use beachdb_env::sim::CrashKind;
 use beachdb_node::{Action, Home, Observed, Origin, region_dir};
 use beachdb_proto::Reply;
@@ -20,8 +19,8 @@ pub struct RegionRules {
     gets: BTreeMap<(u64, Origin), Vec<u8>>,
     /// The rare events of the current millisecond.
     pub notes: Vec<String>,
-    /// The machine that has just dropped a replica.
-    pub dropped_on: Option<NodeId>,
+    /// The replica that was just dropped.
+    pub dropped: Option<Place>,
     /// How often each machine's disk was replaced.
     pub wipes: [u64; MACHINES],
     /// The children that the steps of the current millisecond must start.
@@ -74,7 +73,7 @@ impl RegionRules {
                 }
                 Action::Removed => {
                     self.notes.push("a replica is dropped".into());
-                    self.dropped_on = Some(step.replica.node);
+                    self.dropped = Some((step.replica.node, region));
                     self.models.removed(region, step.replica);
                 }
                 Action::Observed(Observed::Installed { .. }) => {
