@@ -228,6 +228,11 @@ impl Shape {
         shape
     }
 
+    /// The free space below which a node refuses puts.
+    pub(crate) const fn reserve_bytes(&self) -> u64 {
+        2 * self.segment_bytes + self.memtable_bytes as u64
+    }
+
     /// Gives a node the tiny limits, and makes it report what the rules need.
     pub(crate) fn shrink(&self, config: &mut NodeConfig) {
         // A node with little memory flushes at other entries than its peers, and forgets changes
@@ -244,7 +249,7 @@ impl Shape {
         config.log_bytes_before_flush = self.log_bytes_before_flush;
         config.log_tail_entries = self.log_tail_entries;
         config.snapshot_chunk_bytes = self.snapshot_chunk_bytes;
-        config.reserve_bytes = 2 * self.segment_bytes + self.memtable_bytes as u64;
+        config.reserve_bytes = self.reserve_bytes();
         config.raft.max_inflight_messages = self.max_inflight_messages;
         config.raft.max_append_bytes = self.max_append_bytes;
         config.raft.max_uncommitted_bytes = self.max_uncommitted_bytes;

@@ -43,6 +43,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use programs::checks_tasks;
 pub(crate) use rules::LifecycleRules;
 pub(crate) use tasks::add_tasks;
 pub use tasks::{Crowd, Encounter, Remedy, Restore, Task, Tools};
@@ -113,7 +114,7 @@ pub(crate) fn operate(mut world: World, options: &RunOptions) -> RunReport {
     let clients: Vec<Box<dyn Clients>> = vec![Box::new(lasting), Box::new(executor.clone())];
     world.clients = Box::new(clients);
     let mut site = Site::new(world);
-    let verdict = run_tasks(&mut site, &executor);
+    let verdict = run_tasks(&mut site, &executor, options.seed);
     let verdict = verdict.and_then(|()| programs::check_writes(&mut site.rules()));
     executor.shut_down();
 
@@ -136,7 +137,7 @@ pub(crate) fn operate(mut world: World, options: &RunOptions) -> RunReport {
     site.world.report(options, verdict.err())
 }
 
-fn run_tasks(site: &mut Site, executor: &programs::Executor) -> Verdict {
+fn run_tasks(site: &mut Site, executor: &programs::Executor, seed: u64) -> Verdict {
     while let Some(task) = site.next_task()? {
         site.world.note(format_args!("=== {task:?}, with the slots {:?}", site.members));
         // A reduced plan may have lost its founding.
@@ -175,5 +176,8 @@ fn run_tasks(site: &mut Site, executor: &programs::Executor) -> Verdict {
     site.await_write()?;
     programs::write_through_tunnel(site, executor)?;
     site.settle()?;
-    programs::check_tasks(site, executor)
+    if checks_tasks(seed) {
+        programs::check_tasks(site, executor)?;
+    }
+    Ok(())
 }

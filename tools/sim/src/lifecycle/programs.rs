@@ -20,7 +20,7 @@ mod tunnel;
 
 pub use executor::Executor;
 pub use rules::{MARKS, ProgramRules, check_writes};
-pub use tasks::check_tasks;
+pub use tasks::{check_tasks, checks_tasks};
 pub use tunnel::write_through_tunnel;
 
 use crate::hooks::Verdict;

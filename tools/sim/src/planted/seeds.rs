@@ -33,6 +33,7 @@ pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
         | Bug::DamageIsCut
         | Bug::LeaseAfterTransfer
         | Bug::FailoverIgnoresLease
+        | Bug::FullLeaderRefusesRenewals
         | Bug::InstallNotSynced
         | Bug::LeadsWithHungDisk
         | Bug::ProposalOfOldTerm
@@ -83,6 +84,16 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
         Bug::FullReadEmptiesSocket => {
             return meets(Crowd::Pipelining) && deployment().has_batches && !deployment().uses_tls;
         }
+        // A single node cannot transfer its leadership. Its reserve file counts as free space, and
+        // has three quarters of the reserve.
+        Bug::FullLeaderRefusesRenewals => {
+            let suited_bytes = shape.reserve_bytes() / 8..shape.reserve_bytes() / 4;
+            let fills = count(&|it| {
+                matches!(it, Fault::DiskFull { spare_bytes, ms, .. }
+                    if suited_bytes.contains(spare_bytes) && *ms >= 3_000)
+            });
+            return fills >= 1 && run.nodes == 1;
+        }
         Bug::InstallNotSynced => {
             drops_log && count(&|it| matches!(it, Fault::Wipe { .. })) >= 1 && power_losses >= 5
         }
@@ -92,25 +103,42 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
         Bug::ProposalOfOldTerm | Bug::ReadBeforeOwnCommit => {
             count(&|it| matches!(it, Fault::Transfer { .. } | Fault::Crash { .. })) >= 10
         }
+        Bug::QuietWatchStays | Bug::RefusedWriteKeepsSeat | Bug::ScanFollowsRedirect => {
+            return lifecycle::checks_tasks(run.seed);
+        }
         Bug::RecoveryKeepsNumbers => return has(Task::Recover) && run.nodes > 1,
         Bug::ReleaseAboveFlushed => drops_log && power_losses >= 4,
+        Bug::RemovedReplicaRecreated => return run.nodes > 1,
         Bug::UserOfPreviousCall => shape.history_ns.is_some() && deployment().uses_tls,
         Bug::WrongBeforeApplied => count(&|it| *it == Fault::NewUser) >= 4,
         Bug::JoinsAnyCluster => return has(Task::Reuse(Encounter::PlannedMember)),
-        Bug::KeepsLogForNobody => drops_log,
+        Bug::KeepsLogForNobody => shape.log_tail_entries == 0,
         Bug::LeaseAfterTransfer => {
             shape.lease && count(&|it| matches!(it, Fault::Transfer { .. })) >= 4
         }
-        // A deposed leader with a long tail must return just when its successor is cut off.
-        Bug::LongerLogWins => {
-            count(&|it| matches!(it, Fault::CutOff { ms, .. } if *ms >= election_ms)) >= 6
-        }
+        Bug::LongerLogWins => returns_after_brief_successor(&plan, election_ms),
         Bug::NeedsRoomForGarbage => return small_disks::is_suited(&shape),
         Bug::OneNoticeRemoves => return has(Task::GrowImage) && run.nodes >= 4,
         Bug::SnapshotDuringSplit => shape.log_tail_entries <= 4 && shape.memtable_bytes <= 8 << 10,
         _ => return true,
     };
     is_suited && run.nodes == 3
+}
+
+/// Whether a deposed leader returns while its successor is cut off. The successor must have led so
+/// briefly that the deposed leader has the longer log.
+fn returns_after_brief_successor(plan: &[TimedFault], election_ms: u64) -> bool {
+    plan.windows(2).any(|pair| {
+        let (Fault::CutOff { ms: first_ms, heard: false }, Fault::CutOff { ms: second_ms, .. }) =
+            (&pair[0].fault, &pair[1].fault)
+        else {
+            return false;
+        };
+        let gap_ms = pair[1].at_ms - pair[0].at_ms;
+        (election_ms * 3 / 4..election_ms).contains(&gap_ms)
+            && gap_ms < *first_ms
+            && first_ms + 2 * election_ms < gap_ms + second_ms
+    })
 }
 
 /// Whether a leader may append a removal that its successor never receives.

@@ -28,14 +28,17 @@ mod slow_disks;
 pub mod small_disks;
 
 use super::machine::{Goal, Health, Machine};
+use super::operator::Errand;
 use super::{World, copies, logins, meddler, operator, rot};
 use crate::check::content::rows_from;
 use crate::faults;
 use crate::hooks::{Node, Verdict, Violation};
 use crate::shape::Begin;
 use beachdb_base::{LogIndex, Membership};
+use beachdb_env::Lane;
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
 use beachdb_node::ReadFault;
+use beachdb_proto::{AdminRequest, Request};
 use beachdb_raft::LogView as _;
 
 /// Longest election timeouts (twice the shortest one) that a healthy quorum may take to elect,
@@ -134,6 +137,7 @@ impl World {
         self.let_leases_end()?;
         self.maybe_sick_node()?;
         self.converge()?;
+        self.flush_ahead_of_follower()?;
         self.give_up_log()?;
         self.converge()?;
         self.compare()?;
@@ -401,6 +405,29 @@ impl World {
                     && s.votes_in(leader.raft().membership())
                     && s.node().is_some_and(|n| n.applied() == applied)
             })
+    }
+
+    /// Step 4 of the ending. The leader flushes while a follower lags, so it keeps its log for
+    /// that follower.
+    fn flush_ahead_of_follower(&mut self) -> Verdict {
+        // A tail would hide a lag of one entry, and a smaller cluster needs every node to commit.
+        let count = self.machines.len();
+        if self.shape.log_tail_entries > 0 || count < 3 {
+            return Ok(());
+        }
+        let Some(leader) = self.leader() else { return Ok(()) };
+        let follower = (leader + 1) % count;
+        self.note(format_args!("=== n{} lags while the leader flushes", follower + 1));
+        let until = self.now.plus(self.shape.election_timeout_ns);
+        self.machines[follower].faults.hung_until[Lane::Log as usize] = until;
+
+        // The first request adds an entry, and the second one flushes it.
+        let checkpoint = Request::Admin(AdminRequest::Checkpoint { dir: "/last-flush" });
+        for request in [Request::Register, checkpoint] {
+            let conn = self.ask(leader, Errand::Load, 1, &request);
+            self.wait_for(2, |world| conn.is_none_or(|conn| !world.operator.awaits(conn)))?;
+        }
+        self.run_until(until.max(self.now))
     }
 
     /// Step 4 of the ending.

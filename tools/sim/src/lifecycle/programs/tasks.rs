@@ -24,11 +24,14 @@ const ROWS: &str = "programs/row/";
 /// A node reports the position of a quiet watch every 5 s.
 const QUIET_MS: u64 = 12_000;
 
-/// Runs in one of eight runs, because it takes many seconds.
+/// Whether the run of this seed ends with [`check_tasks`], which takes many seconds. The divisor
+/// differs from those that select a seed's other settings.
+pub const fn checks_tasks(seed: u64) -> bool {
+    seed.is_multiple_of(7)
+}
+
+/// Runs all checks of this file with one client.
 pub fn check_tasks(site: &mut Site, executor: &Executor) -> Verdict {
-    if !site.random.chance(1, 8) {
-        return Ok(());
-    }
     site.pause(site.world.calm_at().since(site.world.now()) / 1_000_000)?;
     site.settle()?;
 
