@@ -40,8 +40,8 @@ pub(crate) fn block_on<T>(call: impl Future<Output = T>) -> T {
 }
 
 /// The time that is left until `deadline`.
-pub(crate) fn left(clock: &OsClock, deadline: Nanos) -> Duration {
-    Duration::from_nanos(deadline.since(clock.now()))
+pub(crate) fn left(deadline: Nanos) -> Duration {
+    Duration::from_nanos(deadline.since(CLOCK.now()))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +66,7 @@ impl Driver for Blocking {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return Some(output);
             }
-            let time = left(&CLOCK, deadline);
+            let time = left(deadline);
             if time.is_zero() {
                 return None;
             }

@@ -1,20 +1,9 @@
-//! The calls with which `beachctl` and `beach-loadgen` look at single nodes and regions.
+//! The calls with which `beachctl` queries single nodes.
 
 use crate::blocking::block_on;
 use crate::core::attempt::{Attempt, Subject};
-use crate::{Client, ClientError, ClientOptions, Effect, Home, Regions};
+use crate::{Client, ClientError, ClientOptions, Effect};
 use beachdb_proto::{Opcode, Request, Response, TraceRequest};
-
-/// Connects a router that stays in the cluster of the earlier routers with this `home`.
-pub fn router_in(options: ClientOptions, home: &Home) -> Result<Regions, ClientError> {
-    Regions::in_cluster(options, home)
-}
-
-/// The uid of the cluster to which `client` is connected.
-#[must_use]
-pub fn cluster_uid(client: &Client) -> beachdb_base::ClusterUid {
-    client.core.cluster_uid()
-}
 
 /// Asks one node about itself. A node that waits to be added knows no users and no uid, and refuses
 /// both with `BUSY`. It is then asked again without them.

@@ -169,7 +169,7 @@ pub use aio::{
 #[doc(hidden)]
 pub use {
     crate::core::{Addresses, home::Home},
-    inspection::{ask_node, clients_once, cluster_uid, router_in},
+    inspection::{ask_node, clients_once},
     peer_port::{SurveyError, survey},
 };
 
@@ -318,6 +318,13 @@ impl Client {
     #[must_use]
     pub fn server(&self) -> Option<&HelloReply> {
         self.core.connection.as_ref().map(|connection| connection.hello())
+    }
+
+    /// The uid of the connected cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster_uid(&self) -> beachdb_base::ClusterUid {
+        self.core.cluster_uid()
     }
 
     /// The endpoint in use, or the one to be tried next.
@@ -476,7 +483,6 @@ impl Client {
         window: usize,
     ) -> Vec<Result<Written, ClientError>> {
         let mut outcomes = std::collections::BTreeMap::new();
-        let mut next = 0u64;
         let mut batches = batches.into_iter();
         let mut progress = Progress::new(self);
         let mut pipeline = self.pipeline(window);
@@ -487,15 +493,11 @@ impl Client {
                 progress.record(pipeline.client(), &outcome);
                 outcomes.insert(ticket, outcome);
             }
-            match progress.check(pipeline.client()).and_then(|()| pipeline.submit(batch)) {
-                Ok(ticket) => next = ticket.0 + 1,
-                Err(e) => {
-                    let outcome = Err(e);
-                    progress.record(pipeline.client(), &outcome);
-                    outcomes.insert(Ticket(next), outcome);
-                    pipeline.skip_ticket();
-                    next += 1;
-                }
+            let allowed = progress.check(pipeline.client());
+            if let Err(error) = allowed.and_then(|()| pipeline.submit(batch)) {
+                let outcome = Err(error);
+                progress.record(pipeline.client(), &outcome);
+                outcomes.insert(pipeline.take_ticket(), outcome);
             }
         }
         while let Some((ticket, outcome)) = pipeline.wait() {

@@ -2,8 +2,9 @@
 
 use crate::ClientTls;
 use crate::blocking::socket::Socket;
+use crate::blocking::{CLOCK, left};
+use crate::core::deadline::after;
 use beachdb_env::Clock;
-use beachdb_env::os::OsClock;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::peer::{self, PeerFrame};
 use beachdb_proto::text::without_controls;
@@ -64,19 +65,18 @@ fn exchange(
     tls: Option<&ClientTls>,
     request: &Survey,
 ) -> io::Result<Vec<u8>> {
-    let clock = OsClock::new();
-    let limit = clock.now().plus(TIMEOUT.as_nanos() as u64);
-    let mut socket = Socket::open(stream, address, tls, &clock, limit)?;
+    let limit = after(CLOCK.now(), TIMEOUT);
+    let mut socket = Socket::open(stream, address, tls, limit)?;
     let mut output = Vec::new();
     request.encode(&mut output).map_err(io::Error::other)?;
-    socket.send(&output, &clock, limit)?;
+    socket.send(&output, limit)?;
 
     let mut input = Vec::new();
     let mut chunk = [0; 4 << 10];
     while let Decoded::Incomplete { .. } =
         frame::decode(&input, CrcPolicy::Required).map_err(io::Error::other)?
     {
-        match socket.read(&mut chunk, Duration::from_nanos(limit.since(clock.now()))) {
+        match socket.read(&mut chunk, left(limit)) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Ok(len) => input.extend(&chunk[..len]),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}

@@ -151,8 +151,7 @@ impl<'c> Pipeline<'c> {
             .wire
             .encode(&mut self.buffer, &request, flags, deadline)
             .map_err(|e| ClientError::NotSent { cause: e.to_string() })?;
-        let ticket = self.next;
-        self.skip_ticket();
+        let ticket = self.take_ticket();
         let bytes = self.buffer.len() - old;
         self.bytes += bytes;
         self.in_flight.insert(id, InFlight { ticket, bytes, deadline });
@@ -162,9 +161,11 @@ impl<'c> Pipeline<'c> {
         Ok(ticket)
     }
 
-    /// Counts a write that could not be submitted.
-    pub(super) fn skip_ticket(&mut self) {
-        self.next = Ticket(self.next.0 + 1);
+    /// The ticket of the next write, even if that write could not be submitted.
+    pub(super) fn take_ticket(&mut self) -> Ticket {
+        let ticket = self.next;
+        self.next = Ticket(ticket.0 + 1);
+        ticket
     }
 
     /// Sends the queued writes. A failure becomes the outcome of all writes in flight.

@@ -43,8 +43,7 @@ use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::region::{Misplaced, Region, RegionMap, first_key};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
-use beachdb_env::Clock;
-use beachdb_env::os::{OsClock, pause};
+use beachdb_env::os::pause;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, MultiGetReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,7 +85,9 @@ impl Regions {
         Self::in_cluster(options, &Home::default())
     }
 
-    pub(crate) fn in_cluster(options: ClientOptions, cluster: &Home) -> Result<Self, ClientError> {
+    /// Connects a router that stays in the cluster of the earlier routers with this home.
+    #[doc(hidden)]
+    pub fn in_cluster(options: ClientOptions, cluster: &Home) -> Result<Self, ClientError> {
         let client = Client::connected(options, Some(Binding::default()), cluster.clone())?;
         let home =
             client.core.binding.as_ref().and_then(Binding::region).unwrap_or(RegionId::FIRST);
@@ -109,8 +110,6 @@ impl Regions {
     }
 
     fn new(options: ClientOptions, map: RegionMap, home: RegionId) -> Self {
-        let clients = BTreeMap::new();
-        let sessions = BTreeMap::new();
         Self {
             options,
             map,
@@ -118,8 +117,8 @@ impl Regions {
             home,
             current: home,
             cluster: Home::default(),
-            clients,
-            sessions,
+            clients: BTreeMap::new(),
+            sessions: BTreeMap::new(),
             is_exactly_once: true,
             explains: false,
         }
@@ -271,19 +270,16 @@ impl Regions {
         let state = self.sessions.remove(&region);
         let client = self.client(region)?;
         let deadline = client.core.deadline();
+        let (state, timeout) = match state {
+            Some(state) => (state, client.core.timeout),
+            // The registration and the call share one deadline.
+            None => {
+                let state = block_on(client.core.register(deadline)).map_err(without_session)?;
+                (state, client.core.left(deadline))
+            }
+        };
 
-        if let Some(state) = state {
-            let mut session = client.resume_session(state);
-            let outcome = call(&mut session);
-            let state = session.suspend();
-            self.sessions.insert(region, state);
-            return outcome;
-        }
-
-        let begin = |client: &mut Client| client.session().map(Session::suspend);
-        let begun = client.with_timeout(client.core.left(deadline), begin);
-        let state = begun.map_err(without_session)?;
-        let (outcome, state) = client.with_timeout(client.core.left(deadline), |client| {
+        let (outcome, state) = client.with_timeout(timeout, |client| {
             let mut session = client.resume_session(state);
             (call(&mut session), session.suspend())
         });
@@ -298,18 +294,17 @@ impl Regions {
         find: impl Fn(&RegionMap) -> Option<&Region>,
         mut attempt: impl FnMut(&mut Self, RegionId) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
-        let clock = OsClock::new();
-        let timeout = self.last_client().core.timeout;
-        let deadline = clock.now().plus(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
+        let core = &self.last_client().core;
+        let (timeout, deadline) = (core.timeout, core.after(core.timeout));
         let version = |region: &Region| (region.id, region.epoch);
         let mut moves = 0;
         loop {
             let chosen = find(&self.map).map(version).ok_or_else(no_region)?;
             let region = chosen.0;
-            let is_delayed = self.find_if_away(region, &clock, deadline) || moves > 0;
+            let is_delayed = self.find_if_away(region, deadline) || moves > 0;
             let client = self.client(region)?;
             let own_timeout = client.core.timeout;
-            client.set_timeout(if is_delayed { left(&clock, deadline) } else { timeout });
+            client.set_timeout(if is_delayed { left(deadline) } else { timeout });
             let outcome = attempt(self, region);
             self.client(region)?.set_timeout(own_timeout);
             self.take_news(region);
@@ -327,34 +322,33 @@ impl Regions {
     /// Asks the other regions for the addresses of a region that cannot be reached, because it may
     /// have moved. Retries until the deadline while the region has no address. Returns whether it
     /// had to ask.
-    fn find_if_away(&mut self, region: RegionId, clock: &OsClock, deadline: Nanos) -> bool {
-        if self.is_fixed || !self.is_split() || self.reach(region, left(clock, deadline)) {
+    fn find_if_away(&mut self, region: RegionId, deadline: Nanos) -> bool {
+        if self.is_fixed || !self.is_split() || self.reach(region, left(deadline)) {
             return false;
         }
 
-        self.ask_others_for(region, clock, deadline);
+        self.ask_others_for(region, deadline);
         // A restored region has no address until it has started.
         let mut backoff = ADDRESS_BACKOFF;
         while self.map.get(region).is_some_and(|record| record.endpoints().is_empty())
-            && left(clock, deadline) > FIRST_ADDRESS_PAUSE
+            && left(deadline) > FIRST_ADDRESS_PAUSE
         {
-            pause(Duration::from_nanos(backoff.next_ns()).min(left(clock, deadline) / 2));
-            self.ask_others_for(region, clock, deadline);
+            pause(Duration::from_nanos(backoff.next_ns()).min(left(deadline) / 2));
+            self.ask_others_for(region, deadline);
         }
         true
     }
 
-    fn ask_others_for(&mut self, region: RegionId, clock: &OsClock, deadline: Nanos) {
+    fn ask_others_for(&mut self, region: RegionId, deadline: Nanos) {
         let others: Vec<RegionId> =
             self.map.iter().map(|other| other.id).filter(|id| *id != region).collect();
         for other in others {
-            if left(clock, deadline).is_zero() {
+            if left(deadline).is_zero() {
                 break;
             }
             // A new connection brings a new map.
             self.clients.entry(other).and_modify(|client| client.core.connection = None);
-            if self.reach(other, left(clock, deadline)) && self.reach(region, left(clock, deadline))
-            {
+            if self.reach(other, left(deadline)) && self.reach(region, left(deadline)) {
                 break;
             }
         }

@@ -116,7 +116,7 @@ impl Runtime for Tokio {
         let handle = self.timers.clone();
         Box::pin(async move {
             // The sleep of tokio has an upper limit, and uses another clock.
-            while let time = left(&CLOCK, deadline)
+            while let time = left(deadline)
                 && !time.is_zero()
             {
                 let sleep = {

@@ -2,7 +2,6 @@
 
 use super::left;
 use beachdb_base::Nanos;
-use beachdb_env::os::OsClock;
 use beachdb_env::os::platform::check_timeout;
 use beachdb_tls::{ClientTls, Session};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
@@ -20,7 +19,6 @@ pub(crate) struct Socket {
 /// may send only a part of the bytes.
 struct Until<'a> {
     stream: &'a TcpStream,
-    clock: &'a OsClock,
     limit: Nanos,
 }
 
@@ -30,7 +28,7 @@ impl Write for Until<'_> {
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let timeout = left(self.clock, self.limit);
+        let timeout = left(self.limit);
         if timeout.is_zero() {
             return Err(ErrorKind::TimedOut.into());
         }
@@ -50,14 +48,13 @@ impl Socket {
         mut stream: TcpStream,
         endpoint: &str,
         tls: Option<&ClientTls>,
-        clock: &OsClock,
         limit: Nanos,
     ) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self { stream, tls: None }) };
         tls.reload(&beachdb_env::os::OsDisk::new());
         let mut session = tls.connect(endpoint).map_err(io::Error::other)?;
         loop {
-            let timeout = left(clock, limit);
+            let timeout = left(limit);
             if timeout.is_zero() {
                 return Err(io::Error::new(ErrorKind::TimedOut, "the TLS handshake timed out"));
             }
@@ -74,8 +71,8 @@ impl Socket {
 
     /// Hands all of `bytes` to the kernel before `limit`, or fails. After a failure the end of
     /// `bytes` has not been sent, and the server cannot read it.
-    pub fn send(&mut self, mut bytes: &[u8], clock: &OsClock, limit: Nanos) -> io::Result<()> {
-        let mut stream = Until { stream: &self.stream, clock, limit };
+    pub fn send(&mut self, mut bytes: &[u8], limit: Nanos) -> io::Result<()> {
+        let mut stream = Until { stream: &self.stream, limit };
         let Some(tls) = &mut self.tls else { return stream.write_all(bytes) };
         while !bytes.is_empty() {
             let taken = tls.write(&mut stream, &[IoSlice::new(bytes)])?;

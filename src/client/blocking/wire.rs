@@ -41,8 +41,8 @@ impl BlockingWire {
         stream.set_nodelay(true).map_err(|e| Broken::Io(format!("TCP_NODELAY: {e}")))?;
 
         let limit = handshake_deadline(CLOCK.now(), options, deadline);
-        let timeout = left(&CLOCK, limit);
-        let socket = Socket::open(stream, endpoint, options.tls.as_ref(), &CLOCK, limit)
+        let timeout = left(limit);
+        let socket = Socket::open(stream, endpoint, options.tls.as_ref(), limit)
             .map_err(|e| describe("", &e, timeout))?;
         let inbox = Inbox::default();
         Ok(Self { socket, inbox, next_id: 1, last_used: CLOCK.now(), explained: 0 })
@@ -72,7 +72,7 @@ impl BlockingWire {
         self.last_used = CLOCK.now();
         let limit = with_grace(deadline);
         let timeout = Duration::from_nanos(limit.since(self.last_used));
-        self.socket.send(bytes, &CLOCK, limit).map_err(|e| describe("send: ", &e, timeout))
+        self.socket.send(bytes, limit).map_err(|e| describe("send: ", &e, timeout))
     }
 
     /// The next reply, and the id of the request that it answers.
@@ -97,7 +97,7 @@ impl BlockingWire {
     fn fill(&mut self, limit: Nanos) -> Result<(), Broken> {
         // The timeout is zero if the caller is late. A reply that has already arrived is still
         // read.
-        let timeout = left(&CLOCK, limit);
+        let timeout = left(limit);
         match self.inbox.fill(|room| self.socket.read(room, timeout)) {
             Ok(()) => Ok(()),
             Err(e) if e.kind() == ErrorKind::Interrupted => Ok(()),

@@ -21,7 +21,6 @@ use crate::text::exit::Exit;
 use crate::text::output::Failure;
 use beachdb_base::SequenceNumber;
 use beachdb_base::backup::{BackupError, BackupRead, BackupWriter, RegionHead};
-use beachdb_client::cluster_uid;
 use beachdb_client::{Client, ClientError, ErrorCode};
 use beachdb_proto::{Request, Response};
 use beachdb_terminal::text::size;
@@ -107,7 +106,7 @@ fn download(
     }
     let result = json!({
         "region": head.region.0, "endpoint": endpoint, "last_seq": head.last_seq.0,
-        "bytes": head.bytes, "cluster_uid": cluster_uid(&client).to_string(),
+        "bytes": head.bytes, "cluster_uid": client.cluster_uid().to_string(),
     });
 
     let mut progress = Progress::new("downloaded", Some(head.bytes)).of_command("backup");

@@ -3,8 +3,9 @@
 use crate::cli::args::Global;
 use crate::text::output::{Failure, Output};
 use beachdb_base::{Nanos, RegionId};
-use beachdb_client::{Client, ClientError, ClientOptions, ClientTls, Endpoints, Login, Regions};
-use beachdb_client::{Home, router_in};
+use beachdb_client::{
+    Client, ClientError, ClientOptions, ClientTls, Endpoints, Home, Login, Regions,
+};
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
 use std::sync::Arc;
@@ -98,7 +99,8 @@ impl Session {
     /// out of the cluster's memory.
     pub fn regions(&mut self) -> Result<&mut Regions, ClientError> {
         if self.regions.is_none() {
-            self.regions = Some(router_in(self.options(&self.global.endpoints), &self.home)?);
+            self.regions =
+                Some(Regions::in_cluster(self.options(&self.global.endpoints), &self.home)?);
             self.mapped_at = self.clock.now();
         }
         let regions = self.regions.as_mut().expect("made above");

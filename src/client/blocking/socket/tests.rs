@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "the server is a thread, and waits")]
 
 use super::*;
+use crate::blocking::CLOCK;
 use beachdb_env::Clock;
 use beachdb_tls::{Identity, ServerTls};
 use std::net::TcpListener;
@@ -31,9 +32,8 @@ fn pair() -> (Socket, TcpStream, Session) {
         while !session.handshake(&mut peer).unwrap() {}
         (peer, session)
     });
-    let clock = OsClock::new();
-    let limit = clock.now().plus(10_000_000_000);
-    let socket = Socket::open(stream, "", Some(&client.unwrap()), &clock, limit).unwrap();
+    let limit = CLOCK.now().plus(10_000_000_000);
+    let socket = Socket::open(stream, "", Some(&client.unwrap()), limit).unwrap();
     let (peer, session) = shaking.join().unwrap();
     (socket, peer, session)
 }
@@ -45,8 +45,7 @@ fn what_is_left_of_a_request_that_was_not_sent_never_leaves() {
     let (mut socket, mut peer, mut session) = pair();
     let request = [7; 30_000];
     let mut whole = 0;
-    let clock = OsClock::new();
-    while socket.send(&request, &clock, clock.now().plus(100_000_000)).is_ok() {
+    while socket.send(&request, CLOCK.now().plus(100_000_000)).is_ok() {
         whole += request.len();
     }
     // Now there is room for the rest of the last one.
@@ -84,9 +83,8 @@ fn a_server_that_takes_a_little_at_a_time_does_not_keep_a_request_beyond_its_tim
                 thread::sleep(Duration::from_millis(20));
             }
         });
-        let clock = OsClock::new();
         let begin = Instant::now();
-        assert!(socket.send(&request, &clock, clock.now().plus(200_000_000)).is_err());
+        assert!(socket.send(&request, CLOCK.now().plus(200_000_000)).is_err());
         assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
     }
 }
@@ -121,10 +119,9 @@ fn a_server_that_gives_a_byte_at_a_time_does_not_keep_a_read_beyond_its_time() {
     let slow = drip(listener.accept().unwrap().0, greeting);
     let disk = files(&["beach"]).disk;
     let tls = ClientTls::load(&disk, Some(Path::new("/ca.pem")), None, None).unwrap();
-    let clock = OsClock::new();
     let begin = Instant::now();
-    let limit = clock.now().plus(100_000_000);
-    let late = Socket::open(stream, "127.0.0.1:1", Some(&tls), &clock, limit).unwrap_err();
+    let limit = CLOCK.now().plus(100_000_000);
+    let late = Socket::open(stream, "127.0.0.1:1", Some(&tls), limit).unwrap_err();
     assert!(begin.elapsed() < SOON, "{:?}: {late}", begin.elapsed());
     slow.join().unwrap();
 }
