@@ -8,7 +8,7 @@ mod wire;
 pub(crate) use progress::Progress;
 pub(crate) use wire::BlockingWire;
 
-use crate::core::attempt::Broken;
+use crate::core::attempt::WireError;
 use crate::core::keeper::Keeper;
 use crate::core::{Addresses, Caller, Driver};
 use crate::{ClientOptions, Login, locked, names};
@@ -59,8 +59,8 @@ impl Driver for Blocking {
     }
 
     async fn until<F: Future + Send>(&self, deadline: Nanos, future: F) -> Option<F::Output> {
-        let alarm = Arc::<Alarm>::default();
-        let waker = Waker::from(Arc::clone(&alarm));
+        let parker = Arc::<Parker>::default();
+        let waker = Waker::from(Arc::clone(&parker));
         let mut future = pin!(future);
         loop {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -70,7 +70,7 @@ impl Driver for Blocking {
             if time.is_zero() {
                 return None;
             }
-            alarm.wait(time);
+            parker.wait(time);
         }
     }
 
@@ -84,7 +84,7 @@ impl Driver for Blocking {
         address: SocketAddr,
         options: &ClientOptions,
         deadline: Nanos,
-    ) -> Result<BlockingWire, Broken> {
+    ) -> Result<BlockingWire, WireError> {
         BlockingWire::open(endpoint, address, options, deadline)
     }
 
@@ -104,12 +104,11 @@ impl Driver for Blocking {
             return Keeper::new(caller);
         }
 
-        let mut wanted =
-            (options.endpoints.clone(), options.cluster.clone(), options.login.clone());
-        wanted.0.sort_unstable();
+        let mut own = (options.endpoints.clone(), options.cluster.clone(), options.login.clone());
+        own.0.sort_unstable();
         let mut keepers = locked(&KEEPERS);
         keepers.retain(|(_, keeper)| keeper.strong_count() > 0);
-        let same = keepers.iter().filter(|(destination, _)| *destination == wanted);
+        let same = keepers.iter().filter(|(destination, _)| *destination == own);
         if let Some(keeper) =
             same.filter_map(|(_, keeper)| keeper.upgrade()).find(|it| it.serves(caller))
         {
@@ -117,29 +116,29 @@ impl Driver for Blocking {
         }
 
         let keeper = Keeper::new(caller);
-        keepers.push((wanted, Arc::downgrade(&keeper)));
+        keepers.push((own, Arc::downgrade(&keeper)));
         keeper
     }
 }
 
 /// `thread::park` would use up a wakeup that the program has meant for itself.
 #[derive(Default)]
-struct Alarm {
-    has_rung: Mutex<bool>,
-    bell: Condvar,
+struct Parker {
+    is_woken: Mutex<bool>,
+    wakeup: Condvar,
 }
 
-impl Alarm {
+impl Parker {
     fn wait(&self, time: Duration) {
         let woken =
-            self.bell.wait_timeout_while(locked(&self.has_rung), time, |has_rung| !*has_rung);
+            self.wakeup.wait_timeout_while(locked(&self.is_woken), time, |is_woken| !*is_woken);
         *woken.unwrap_or_else(PoisonError::into_inner).0 = false;
     }
 }
 
-impl Wake for Alarm {
+impl Wake for Parker {
     fn wake(self: Arc<Self>) {
-        *locked(&self.has_rung) = true;
-        self.bell.notify_one();
+        *locked(&self.is_woken) = true;
+        self.wakeup.notify_one();
     }
 }

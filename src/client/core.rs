@@ -16,7 +16,7 @@
 //! | `connection`, `inbox` | HELLO, the login, and the frames of the replies |
 //! | `call`, `attempt`, `deadline` | Attempts, retries, and their time |
 //! | `keys`, `session`, `scan`, `watch` | Reads and writes |
-//! | `lease`, `keeper`, `tenure` | Leases and their renewals |
+//! | `lease`, `keeper`, `lifetime` | Leases and their renewals |
 //! | `lock`, `place`, `queue`, `election` | Locks and elections |
 //!
 //! Invariant: no code here reads a clock, touches a socket, or starts a thread.
@@ -36,6 +36,7 @@ pub(crate) mod keeper;
 pub(crate) mod keys;
 mod leader;
 pub(crate) mod lease;
+pub(crate) mod lifetime;
 pub(crate) mod lineage;
 pub(crate) mod lock;
 pub(crate) mod place;
@@ -44,7 +45,6 @@ pub(crate) mod route;
 pub(crate) mod scan;
 pub(crate) mod session;
 pub(crate) mod signal;
-pub(crate) mod tenure;
 pub(crate) mod watch;
 
 pub(crate) use caller::Caller;

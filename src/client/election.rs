@@ -16,7 +16,7 @@
 //! ```
 
 use crate::blocking::block_on;
-use crate::core::election::Succession;
+use crate::core::election::LeaderWatcher;
 use crate::core::lock::Contest;
 use crate::{Client, ClientError, Contender, Lock};
 use beachdb_base::txn::Entry;
@@ -40,7 +40,7 @@ pub struct Leader(Lock);
 #[derive(Debug)]
 pub struct Observer<'c> {
     client: &'c mut Client,
-    succession: Succession,
+    leaders: LeaderWatcher,
 }
 
 impl Election {
@@ -83,8 +83,8 @@ impl Election {
     /// client of its own. This call fetches the current leader. If that fails, the observer's first
     /// read returns the error.
     pub fn observe<'c>(&self, client: &'c mut Client) -> Observer<'c> {
-        let succession = block_on(Succession::start(&mut client.core, &self.name));
-        Observer { client, succession }
+        let leaders = block_on(LeaderWatcher::start(&mut client.core, &self.name));
+        Observer { client, leaders }
     }
 }
 
@@ -110,7 +110,7 @@ impl Observer<'_> {
     /// Waits a few seconds for changes, and returns the leaders since the last call, perhaps none.
     /// After an error that is [safe to retry](ClientError::safe_to_retry), call it again.
     pub fn wait(&mut self) -> Result<Vec<Option<Entry>>, ClientError> {
-        block_on(self.succession.wait(&mut self.client.core))
+        block_on(self.leaders.wait(&mut self.client.core))
     }
 }
 
@@ -118,6 +118,6 @@ impl Iterator for Observer<'_> {
     type Item = Result<Option<Entry>, ClientError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.succession.next(&mut self.client.core))
+        block_on(self.leaders.next(&mut self.client.core))
     }
 }

@@ -1,7 +1,7 @@
 //! The calls with which `beachctl` queries single nodes.
 
 use crate::blocking::block_on;
-use crate::core::attempt::{Attempt, Subject};
+use crate::core::attempt::{AttemptError, Subject};
 use crate::{Client, ClientError, ClientOptions, Effect};
 use beachdb_proto::{Opcode, Request, Response, TraceRequest};
 
@@ -18,7 +18,7 @@ pub fn ask_node<T>(
     };
 
     let anonymous = ClientOptions { login: None, cluster: String::new(), ..options };
-    if matches!(attempt, Attempt::Busy(_))
+    if matches!(attempt, AttemptError::Busy(_))
         && let Ok(answer) = Client::with_options(anonymous).and_then(|mut again| call(&mut again))
     {
         return Ok(answer);

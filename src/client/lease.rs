@@ -16,7 +16,7 @@
 
 mod handle;
 
-pub use crate::core::tenure::LeaseState;
+pub use crate::core::lifetime::LeaseState;
 pub use handle::Lease;
 
 use crate::blocking::block_on;

@@ -597,8 +597,8 @@ impl Client {
     /// The requests that the node of this connection has answered since the last call with the same
     /// arguments, as a JSON document. The first call starts the recording. A new connection starts
     /// a new one.
-    pub fn monitor(&mut self, wanted: &MonitorRequest<'_>) -> Result<String, ClientError> {
-        self.document(&Request::Monitor(*wanted))
+    pub fn monitor(&mut self, filter: &MonitorRequest<'_>) -> Result<String, ClientError> {
+        self.document(&Request::Monitor(*filter))
     }
 
     /// The users and their permissions, according to the connected node, as a JSON document. Only

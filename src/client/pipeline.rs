@@ -31,7 +31,7 @@
 //!   sends.
 
 use crate::blocking::block_on;
-use crate::core::attempt::{Broken, Subject, Unanswered};
+use crate::core::attempt::{Subject, Unanswered, WireError};
 use crate::core::deadline::Limits;
 use crate::{Client, ClientError, Written};
 use beachdb_base::Nanos;
@@ -180,7 +180,7 @@ impl<'c> Pipeline<'c> {
         let mut deadlines = self.in_flight.values().map(|entry| entry.deadline);
         let deadline = deadlines.find(|at| *at > now).unwrap_or(now);
         let Some(connection) = self.client.core.connection.as_mut() else {
-            return self.break_off(&Broken::Io("the connection is closed".into()));
+            return self.break_off(&WireError::Io("the connection is closed".into()));
         };
         let sent = connection.wire.send(&self.buffer, deadline);
         self.buffer.clear();
@@ -223,7 +223,7 @@ impl<'c> Pipeline<'c> {
 
     fn receive(&mut self, deadline: Nanos) {
         let Some(connection) = self.client.core.connection.as_mut() else {
-            return self.break_off(&Broken::Io("the connection is closed".into()));
+            return self.break_off(&WireError::Io("the connection is closed".into()));
         };
         let (id, response) = match connection.wire.receive(Limits::at(deadline)) {
             Ok(reply) => reply,
@@ -231,7 +231,7 @@ impl<'c> Pipeline<'c> {
         };
         let Some(entry) = self.in_flight.remove(&id) else {
             let cause = format!("received a reply to request {id}, which is not in flight");
-            return self.break_off(&Broken::Protocol(cause));
+            return self.break_off(&WireError::Protocol(cause));
         };
         self.bytes -= entry.bytes;
         let outcome = match response {
@@ -256,9 +256,9 @@ impl<'c> Pipeline<'c> {
     }
 
     /// Gives everything in flight its outcome, in order, and drops the connection.
-    fn break_off(&mut self, broken: &Broken) {
+    fn break_off(&mut self, broken: &WireError) {
         self.client.core.connection = None;
-        if !self.leaving && !matches!(broken, Broken::Protocol(_)) {
+        if !self.leaving && !matches!(broken, WireError::Protocol(_)) {
             self.client.core.route.rotate();
         }
         self.leaving = false;
@@ -278,7 +278,7 @@ impl<'c> Pipeline<'c> {
     fn leave_after(&mut self, reply: &ErrorReply) {
         match reply.code {
             ErrorCode::NotLeader => self.client.core.route.redirected(named_leader(reply)),
-            ErrorCode::ShuttingDown => self.client.core.route.goes_away(),
+            ErrorCode::ShuttingDown => self.client.core.route.shutting_down(),
             _ => return,
         }
         self.leaving = true;

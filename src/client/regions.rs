@@ -97,7 +97,7 @@ impl Regions {
         let mut regions = Self::new(ClientOptions::clone(&client.core.options), map, home);
         regions.cluster = cluster.clone();
         regions.clients.insert(home, client);
-        regions.take_news(home);
+        regions.update_map_from(home);
         Ok(regions)
     }
 
@@ -184,7 +184,7 @@ impl Regions {
 
     /// The client of [`Regions::current`].
     pub fn last_client(&mut self) -> &mut Client {
-        self.take_news(self.current);
+        self.update_map_from(self.current);
         let endpoints = self.map.get(self.current).map(Region::endpoints);
         let options = &self.options;
         // Only a router over separate clusters starts without a client.
@@ -235,10 +235,10 @@ impl Regions {
     }
 
     /// Takes the map that a client has received with a new connection.
-    fn take_news(&mut self, region: RegionId) {
+    fn update_map_from(&mut self, region: RegionId) {
         let binding = self.clients.get_mut(&region).and_then(|client| client.core.binding.as_mut());
-        if let Some(news) = binding.and_then(Binding::take_news) {
-            self.learn(news.iter());
+        if let Some(map) = binding.and_then(Binding::take_map) {
+            self.learn(map.iter());
         }
     }
 
@@ -307,7 +307,7 @@ impl Regions {
             client.set_timeout(if is_delayed { left(deadline) } else { timeout });
             let outcome = attempt(self, region);
             self.client(region)?.set_timeout(own_timeout);
-            self.take_news(region);
+            self.update_map_from(region);
             let error = match outcome {
                 Err(error) if !self.is_fixed && moves < MAX_MOVES => error,
                 outcome => return outcome,
@@ -364,7 +364,7 @@ impl Regions {
         client.core.connection = None;
         let until = client.core.after(left / TRIES_MIN);
         let is_connected = block_on(client.core.ensure_connected(Subject::Cluster, until)).is_ok();
-        self.take_news(region);
+        self.update_map_from(region);
         is_connected
     }
 

@@ -175,20 +175,20 @@ impl Session<'_> {
         if let Err(error) = self.client.core.accept_handle(&self.state.home) {
             return batches.into_iter().map(|_| Err(error.clone())).collect();
         }
-        let mut many = Many { progress: Progress::new(self.client), ..Many::default() };
+        let mut bulk = BulkWrite { progress: Progress::new(self.client), ..BulkWrite::default() };
         let mut source = batches.into_iter().enumerate().fuse();
         let mut backoff = BACKOFF;
         loop {
-            let before = many.outcomes.len();
-            many.round(self, &mut source, window);
-            many.renew(self);
-            if many.again.is_empty() && many.healthy {
-                return many.outcomes.into_values().collect();
+            let before = bulk.outcomes.len();
+            bulk.round(self, &mut source, window);
+            bulk.renew(self);
+            if bulk.again.is_empty() && bulk.healthy {
+                return bulk.outcomes.into_values().collect();
             }
-            if many.outcomes.len() > before {
+            if bulk.outcomes.len() > before {
                 backoff.reset();
             }
-            many.pause(self, &mut backoff);
+            bulk.pause(self, &mut backoff);
         }
     }
 }
@@ -212,18 +212,18 @@ struct Item<'b> {
 
 /// The state of [`Session::write_many`].
 #[derive(Debug, Default)]
-struct Many<'b> {
+struct BulkWrite<'b> {
     outcomes: BTreeMap<usize, Result<Written, ClientError>>,
     /// To be sent again, with the error of the last try.
     again: VecDeque<(Item<'b>, ClientError)>,
     /// The writes that were not applied and need a new session, because theirs was evicted.
-    homeless: Vec<(Item<'b>, String)>,
+    evicted_writes: Vec<(Item<'b>, String)>,
     /// Nothing has gone wrong in this round.
     healthy: bool,
     progress: Progress,
 }
 
-impl<'b> Many<'b> {
+impl<'b> BulkWrite<'b> {
     /// Sends the retries and then new batches, until all are answered or an error occurs.
     fn round(
         &mut self,
@@ -298,25 +298,25 @@ impl<'b> Many<'b> {
             }
             Verdict::NewSession(endpoint) => {
                 self.healthy = false;
-                self.homeless.push((item, endpoint));
+                self.evicted_writes.push((item, endpoint));
             }
         }
     }
 
     /// Begins a new session if the old one is gone, and moves the unapplied writes into it.
     fn renew(&mut self, session: &mut Session<'_>) {
-        let latest = self.homeless.iter().map(|(item, _)| item.open.deadline).max();
+        let latest = self.evicted_writes.iter().map(|(item, _)| item.open.deadline).max();
         let Some(deadline) = latest else { return };
         match session.replace(deadline) {
             Ok(()) => {
-                let homeless = self.homeless.drain(..).map(|(item, endpoint)| {
+                let evicted_writes = self.evicted_writes.drain(..).map(|(item, endpoint)| {
                     let cause = "the session was evicted".to_owned();
                     (item, ClientError::NotSent { cause: format!("{endpoint}: {cause}") })
                 });
-                let again: Vec<_> = homeless.chain(self.again.drain(..)).collect();
+                let again: Vec<_> = evicted_writes.chain(self.again.drain(..)).collect();
                 for (mut item, error) in again {
                     if item.open.maybe_applied {
-                        self.outcomes.insert(item.at, Err(item.open.honest(error)));
+                        self.outcomes.insert(item.at, Err(item.open.overall_error(error)));
                     } else {
                         item.open.sequence = session.state.begin();
                         self.again.push_back((item, error));
@@ -324,7 +324,7 @@ impl<'b> Many<'b> {
                 }
             }
             Err(e) => {
-                for (item, endpoint) in self.homeless.drain(..) {
+                for (item, endpoint) in self.evicted_writes.drain(..) {
                     session.state.end(item.open.sequence);
                     self.outcomes.insert(item.at, Err(evicted(endpoint, &e)));
                 }
@@ -344,7 +344,7 @@ impl<'b> Many<'b> {
                 self.again.push_back((item, error));
             } else {
                 state.end(item.open.sequence);
-                self.outcomes.insert(item.at, Err(item.open.honest(error)));
+                self.outcomes.insert(item.at, Err(item.open.overall_error(error)));
             }
         }
         if !self.again.is_empty() {

@@ -23,8 +23,8 @@
 //!   client has not seen, so any node can reply.
 //! - A request waits only if the one before it was answered. A node that hangs is therefore left
 //!   after the usual time for a read.
-//! - A node that has no room for another watch is left. If all nodes are full, the client waits as
-//!   long as the last one asks for.
+//! - The client leaves a node that has reached its watch limit. If all nodes are full, the client
+//!   waits as long as the last one asks for.
 //! - A node that was removed or cut off from the cluster sees no changes, and replies that there
 //!   are none. So a watch reads a key after some quiet replies. Only a node that is up to date can
 //!   answer a read, and the client leaves any other.

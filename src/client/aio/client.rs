@@ -1,7 +1,7 @@
 //! [`Client`]: the handle of the async client, with its reads and writes.
 
 use super::call::Call;
-use super::driver::{Line, Tasks};
+use super::driver::{Channel, Tasks};
 use super::runtime::{Runtime, Tokio};
 use super::session::Sessions;
 use crate::core::Caller;
@@ -30,9 +30,9 @@ pub struct Client {
 struct Shared {
     /// Each call gets a sibling of this caller, which never makes a request itself.
     origin: Caller<Tasks>,
-    calls: Arc<Line>,
-    /// The lines for requests that wait for a change.
-    waits: Mutex<Vec<Arc<Line>>>,
+    calls: Arc<Channel>,
+    /// The channels for requests that wait for a change.
+    waits: Mutex<Vec<Arc<Channel>>>,
     sessions: Sessions,
 }
 
@@ -41,10 +41,13 @@ pub fn client_on(
     runtime: Arc<dyn Runtime>,
     mut options: ClientOptions,
 ) -> Result<Client, ClientError> {
-    let calls = Line::new(Route::new(options.prepare()?));
+    let calls = Channel::new(Route::new(options.prepare()?));
     let timeout = options.timeout;
-    let origin =
-        Caller::new(Tasks { runtime, cleanups: Arc::default(), line: None }, options, Vec::new());
+    let origin = Caller::new(
+        Tasks { runtime, cleanups: Arc::default(), channel: None },
+        options,
+        Vec::new(),
+    );
     let (waits, sessions) = Default::default();
     let shared = Arc::new(Shared { origin, calls, waits, sessions });
     Ok(Client { shared, timeout, has_session: true })
@@ -177,26 +180,27 @@ impl Client {
     }
 
     /// A caller for requests that wait for a change. The server reads no further request from a
-    /// connection that has too many in flight, so these must not share the line of the others.
+    /// connection that has too many in flight, so these must not share the channel of the others.
     pub(super) fn waiting_caller(&self) -> Caller<Tasks> {
-        let mut lines = locked(&self.shared.waits);
-        let users = |line: &Arc<Line>| Arc::strong_count(line) - 1;
-        let has_room =
-            |line: &&Arc<Line>| users(line) + line.in_flight() < MAX_CONNECTION_IN_FLIGHT;
-        let line = lines.iter().find(has_room).cloned().unwrap_or_else(|| {
-            let line = self.shared.calls.fork();
-            lines.push(Arc::clone(&line));
-            line
+        let mut channels = locked(&self.shared.waits);
+        let users = |channel: &Arc<Channel>| Arc::strong_count(channel) - 1;
+        let has_capacity = |channel: &&Arc<Channel>| {
+            users(channel) + channel.in_flight() < MAX_CONNECTION_IN_FLIGHT
+        };
+        let channel = channels.iter().find(has_capacity).cloned().unwrap_or_else(|| {
+            let channel = self.shared.calls.fork();
+            channels.push(Arc::clone(&channel));
+            channel
         });
-        lines.retain(|line| users(line) > 0);
-        self.caller_on(line)
+        channels.retain(|channel| users(channel) > 0);
+        self.caller_on(channel)
     }
 
-    fn caller_on(&self, line: Arc<Line>) -> Caller<Tasks> {
+    fn caller_on(&self, channel: Arc<Channel>) -> Caller<Tasks> {
         let mut caller = self.shared.origin.sibling();
         caller.timeout = self.timeout;
-        line.follow(&mut caller);
-        caller.driver.line = Some(line);
+        channel.follow(&mut caller);
+        caller.driver.channel = Some(channel);
         caller
     }
 

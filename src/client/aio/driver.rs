@@ -1,17 +1,17 @@
-//! [`Tasks`]: the driver of the async client. Its callers are tasks that share a [`Line`],
+//! [`Tasks`]: the driver of the async client. Its callers are tasks that share a [`Channel`],
 //! which is a route and a connection.
 //!
-//! Each caller applies the core's rules to its own copy of the line. The line only serializes the
-//! results.
+//! Each caller applies the core's rules to its own copy of the channel. The channel only serializes
+//! the results.
 //!
 //! ```text
-//!  follow: copy the line ─► an attempt ─► publish: the copy replaces the line,
-//!                                         unless another caller has moved the line since
+//!  follow: copy the channel ─► an attempt ─► publish: the copy replaces the channel,
+//!                                            unless another caller has moved the channel since
 //! ```
 //!
 //! Invariants:
-//! - If many calls fail on one connection, the line moves once.
-//! - The timeout of a short attempt does not move the line.
+//! - If many calls fail on one connection, the channel moves once.
+//! - The timeout of a short attempt does not move the channel.
 //! - There is at most one search for a node. It has a task and a deadline of its own, so a call
 //!   that is short or canceled cannot keep the client from connecting.
 
@@ -19,7 +19,7 @@ use super::cleanups::Cleanups;
 use super::pump::{Pump, Stream};
 use super::runtime::Runtime;
 use super::wire::SharedWire;
-use crate::core::attempt::{Attempt, Broken, Subject};
+use crate::core::attempt::{AttemptError, Subject, WireError};
 use crate::core::connection::Connection;
 use crate::core::deadline::{attempt_time, connect_deadline, handshake_deadline, with_grace};
 use crate::core::route::Route;
@@ -37,7 +37,7 @@ pub(super) struct Tasks {
     pub runtime: Arc<dyn Runtime>,
     pub cleanups: Arc<Cleanups>,
     /// `None` if the caller has a connection of its own.
-    pub line: Option<Arc<Line>>,
+    pub channel: Option<Arc<Channel>>,
 }
 
 impl Driver for Tasks {
@@ -69,11 +69,11 @@ impl Driver for Tasks {
         address: SocketAddr,
         options: &ClientOptions,
         deadline: Nanos,
-    ) -> Result<SharedWire, Broken> {
+    ) -> Result<SharedWire, WireError> {
         let limit = connect_deadline(self.now(), options, deadline);
         let socket = self.until(limit, self.runtime.connect(address)).await;
         let socket = socket.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
-        let socket = socket.map_err(|e| Broken::of_connect(&e))?;
+        let socket = socket.map_err(|e| WireError::of_connect(&e))?;
 
         if let Some(tls) = &options.tls {
             self.runtime.reload(tls);
@@ -86,8 +86,8 @@ impl Driver for Tasks {
                 self.runtime.spawn(Box::pin(Pump::new(requests, stream).run()));
                 Ok(wire)
             }
-            Some(Err(e)) => Err(Broken::Io(e.to_string())),
-            None => Err(Broken::Silent("the TLS handshake timed out".into())),
+            Some(Err(e)) => Err(WireError::Io(e.to_string())),
+            None => Err(WireError::Silent("the TLS handshake timed out".into())),
         }
     }
 
@@ -105,18 +105,18 @@ impl Driver for Tasks {
     }
 
     fn alone(&self) -> Self {
-        Self { line: None, ..self.clone() }
+        Self { channel: None, ..self.clone() }
     }
 
     fn follow(caller: &mut Caller<Self>) {
-        if let Some(line) = caller.driver.line.clone() {
-            line.follow(caller);
+        if let Some(channel) = caller.driver.channel.clone() {
+            channel.follow(caller);
         }
     }
 
     fn publish(caller: &mut Caller<Self>) {
-        if let Some(line) = caller.driver.line.clone() {
-            line.publish(caller);
+        if let Some(channel) = caller.driver.channel.clone() {
+            channel.publish(caller);
         }
     }
 
@@ -131,16 +131,16 @@ impl Driver for Tasks {
         caller: &mut Caller<Self>,
         subject: Subject,
         deadline: Nanos,
-    ) -> Result<(), Attempt> {
-        match caller.driver.line.clone() {
-            Some(line) => line.connect(caller, deadline).await,
+    ) -> Result<(), AttemptError> {
+        match caller.driver.channel.clone() {
+            Some(channel) => channel.connect(caller, deadline).await,
             None => caller.search(subject, deadline).await,
         }
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Line(Mutex<State>);
+pub(super) struct Channel(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
@@ -151,7 +151,7 @@ struct State {
 }
 
 /// How a search has ended.
-type Search = SetOnce<(Position, Result<(), Attempt>)>;
+type Search = SetOnce<(Position, Result<(), AttemptError>)>;
 
 /// The fields of a [`Caller`] that determine its node.
 #[derive(Clone, Debug)]
@@ -184,7 +184,7 @@ impl Position {
     }
 }
 
-impl Line {
+impl Channel {
     pub fn new(route: Route) -> Arc<Self> {
         let position = Position {
             moves: 1,
@@ -196,7 +196,7 @@ impl Line {
         Arc::new(Self(Mutex::new(State { position, search: None, failure: None })))
     }
 
-    /// Another line, which begins at the same node.
+    /// Another channel, which begins at the same node.
     pub fn fork(&self) -> Arc<Self> {
         let route = &locked(&self.0).position.route;
         Self::new(route.fork(route.next()))
@@ -226,7 +226,7 @@ impl Line {
             return;
         }
 
-        // Only a search makes a connection, so the caller has the line's connection or none.
+        // Only a search makes a connection, so the caller has the channel's connection or none.
         let has_left = position.connection.is_some() && caller.connection.is_none();
         caller.seen_move += u64::from(has_left);
         caller.next_leader_check = caller.next_leader_check.max(position.next_leader_check);
@@ -241,7 +241,7 @@ impl Line {
         self: &Arc<Self>,
         caller: &mut Caller<Tasks>,
         deadline: Nanos,
-    ) -> Result<(), Attempt> {
+    ) -> Result<(), AttemptError> {
         self.publish(caller);
         let Some(search) = self.join_search(caller) else { return Ok(()) };
 
@@ -250,13 +250,15 @@ impl Line {
             caller.driver.until(with_grace(deadline), search.wait()).await
         else {
             let (endpoints, ms) = (caller.route.given().join(", "), time.as_millis());
-            return Err(Attempt::NotSent(format!("{endpoints}: no connection within {ms} ms")));
+            return Err(AttemptError::NotSent(format!(
+                "{endpoints}: no connection within {ms} ms"
+            )));
         };
         position.copy_to(caller);
         outcome.clone()
     }
 
-    /// Starts a search unless one is running. Returns `None` if the line has a connection.
+    /// Starts a search unless one is running. Returns `None` if the channel has a connection.
     fn join_search(self: &Arc<Self>, caller: &mut Caller<Tasks>) -> Option<Arc<Search>> {
         let mut state = locked(&self.0);
         state.position.copy_to(caller);
@@ -281,7 +283,7 @@ impl Line {
         let mut state = locked(&self.0);
         state.position = Position::of(&searcher, state.position.moves + 1);
         state.failure = match &outcome {
-            Err(Attempt::NotSent(cause) | Attempt::Busy(cause)) => Some(cause.clone()),
+            Err(AttemptError::NotSent(cause) | AttemptError::Busy(cause)) => Some(cause.clone()),
             _ => None,
         };
         let search = state.search.take().expect("only this task ends the search");

@@ -2,7 +2,7 @@
 
 use super::runtime::Socket;
 use super::wire::{Requests, Work};
-use crate::core::attempt::Broken;
+use crate::core::attempt::WireError;
 use crate::core::inbox::Inbox;
 use beachdb_tls::{ClientTls, Session};
 use bytes::{Buf, Bytes};
@@ -60,7 +60,7 @@ impl Pump {
         self.requests.fail(cause);
     }
 
-    fn step(&mut self, context: &mut Context<'_>) -> Result<(), Broken> {
+    fn step(&mut self, context: &mut Context<'_>) -> Result<(), WireError> {
         self.receive(context)?;
         self.send(context).or_else(|cause| {
             // The server may have explained why it has closed the connection.
@@ -69,13 +69,13 @@ impl Pump {
     }
 
     /// Delivers replies until the socket is empty.
-    fn receive(&mut self, context: &mut Context<'_>) -> Result<(), Broken> {
+    fn receive(&mut self, context: &mut Context<'_>) -> Result<(), WireError> {
         let Stream { socket, tls } = &mut self.stream;
         loop {
             let mut socket = Polled::new(&mut **socket, context);
-            let filled = self.inbox.fill(|room| match tls {
-                Some(tls) => tls.read(&mut socket, room),
-                None => socket.read(room),
+            let filled = self.inbox.fill(|buffer| match tls {
+                Some(tls) => tls.read(&mut socket, buffer),
+                None => socket.read(buffer),
             });
             if socket.has_read {
                 self.requests.note_arrival();
@@ -84,7 +84,7 @@ impl Pump {
             match filled.as_ref().map_err(io::Error::kind) {
                 Ok(()) | Err(ErrorKind::Interrupted) => {}
                 Err(ErrorKind::WouldBlock) => return Ok(()),
-                Err(_) => return filled.map_err(|e| Broken::Io(format!("receive: {e}"))),
+                Err(_) => return filled.map_err(|e| WireError::Io(format!("receive: {e}"))),
             }
             while let Some((id, response)) = self.inbox.take_reply()? {
                 self.requests.deliver(id, response)?;
@@ -93,12 +93,12 @@ impl Pump {
     }
 
     /// Sends frames until the queue is empty or the socket is full.
-    fn send(&mut self, context: &mut Context<'_>) -> Result<(), Broken> {
+    fn send(&mut self, context: &mut Context<'_>) -> Result<(), WireError> {
         loop {
             let is_flushed = match self.flush(context) {
                 Ok(()) => true,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => false,
-                Err(e) => return Err(Broken::Io(format!("send: {e}"))),
+                Err(e) => return Err(WireError::Io(format!("send: {e}"))),
             };
             match self.requests.work(context.waker()) {
                 Work::Close => return Err(self.close(context)),
@@ -132,14 +132,14 @@ impl Pump {
     }
 
     /// Sends a close_notify if the socket takes it at once.
-    fn close(&mut self, context: &mut Context<'_>) -> Broken {
+    fn close(&mut self, context: &mut Context<'_>) -> WireError {
         let Stream { socket, tls } = &mut self.stream;
         if let Some(tls) = tls
             && let Err(e) = tls.close(&mut Polled::new(&mut **socket, context))
         {
             log::trace!("tls: cannot send close_notify error={:?}", e.to_string());
         }
-        Broken::Io("the client has closed the connection".into())
+        WireError::Io("the client has closed the connection".into())
     }
 }
 

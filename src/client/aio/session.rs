@@ -18,13 +18,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::SetOnce;
 
-/// The write that holds this lock waits for a session, or for room in its window.
+/// The write that holds this lock waits for a session, or for a free slot in its window.
 #[derive(Debug, Default)]
 pub(super) struct Sessions(tokio::sync::Mutex<Registry>);
 
 #[derive(Debug, Default)]
 struct Registry {
-    by_region: BTreeMap<RegionId, Arc<Numbers>>,
+    by_region: BTreeMap<RegionId, Arc<SharedSession>>,
     pending: Option<Arc<Registration>>,
 }
 
@@ -32,16 +32,16 @@ type Registration = SetOnce<Result<SessionState, ClientError>>;
 
 /// One session that the cluster has registered.
 #[derive(Debug)]
-struct Numbers {
+struct SharedSession {
     state: Mutex<SessionState>,
     /// New writes must use another session.
     is_retired: AtomicBool,
-    has_room: Signal,
+    slot_freed: Signal,
 }
 
-/// The place of one write in the window. A drop frees it.
-struct Seat {
-    numbers: Arc<Numbers>,
+/// The slot of one write in the window. A drop frees it.
+struct WindowSlot {
+    session: Arc<SharedSession>,
     sequence: u64,
 }
 
@@ -53,20 +53,20 @@ impl Sessions {
         mut write: Write<'_>,
     ) -> Result<T, ClientError> {
         let mut open = Open::new(0, caller);
-        let mut seat = self.take_seat(caller, open.deadline).await?;
+        let mut slot = self.take_slot(caller, open.deadline).await?;
         loop {
-            locked(&seat.numbers.state).number(seat.sequence, write.batch.to_mut());
+            locked(&slot.session.state).number(slot.sequence, write.batch.to_mut());
             let tried = caller.try_write(&write, open.deadline).await;
             match open.judge(tried) {
                 Verdict::Done(outcome) => return outcome,
                 Verdict::NewSession(_) => {
                     // After a redirect to another region, the session is still good in its own.
-                    let region = locked(&seat.numbers.state).region;
+                    let region = locked(&slot.session.state).region;
                     if caller.region().is_none_or(|asked| asked == region) {
-                        seat.numbers.retire();
+                        slot.session.retire();
                     }
-                    drop(seat);
-                    seat = self.take_seat(caller, open.deadline).await?;
+                    drop(slot);
+                    slot = self.take_slot(caller, open.deadline).await?;
                 }
                 Verdict::Again(error) if planted!(RefusedWriteKeepsSeat) => {
                     caller.pause_before_retry(&mut open, &error).await?;
@@ -75,30 +75,30 @@ impl Sessions {
                     // The write must keep its number. If the cluster may accept other writes in
                     // the meantime, they need another session.
                     if matches!(error.code(), Some(ErrorCode::Busy | ErrorCode::NoSpace)) {
-                        seat.numbers.retire();
+                        slot.session.retire();
                     }
                     caller.pause_before_retry(&mut open, &error).await?;
                 }
                 Verdict::Again(error) => {
-                    drop(seat);
+                    drop(slot);
                     caller.pause_before_retry(&mut open, &error).await?;
-                    seat = self.take_seat(caller, open.deadline).await.or(Err(error))?;
+                    slot = self.take_slot(caller, open.deadline).await.or(Err(error))?;
                 }
             }
         }
     }
 
-    async fn take_seat(
+    async fn take_slot(
         &self,
         caller: &Caller<Tasks>,
         deadline: Nanos,
-    ) -> Result<Seat, ClientError> {
+    ) -> Result<WindowSlot, ClientError> {
         let driver = &caller.driver;
         let mut registry =
             driver.until(deadline, self.0.lock()).await.ok_or_else(|| late(driver))?;
         let mut region = caller.region();
         while caller.now() < deadline {
-            let Some(numbers) = registry.find(region) else {
+            let Some(session) = registry.find(region) else {
                 let registration =
                     Arc::clone(registry.pending.get_or_insert_with(|| register(caller)));
                 let has_ended_before = registration.initialized();
@@ -116,13 +116,13 @@ impl Sessions {
                 continue;
             };
 
-            let room = numbers.has_room.listen();
-            if let Some(sequence) = numbers.begin() {
-                drop(room);
-                return Ok(Seat { numbers, sequence });
+            let freed = session.slot_freed.listen();
+            if let Some(sequence) = session.begin() {
+                drop(freed);
+                return Ok(WindowSlot { session, sequence });
             }
-            if !numbers.is_retired.load(Ordering::Relaxed) {
-                driver.until(deadline, room).await;
+            if !session.is_retired.load(Ordering::Relaxed) {
+                driver.until(deadline, freed).await;
             }
         }
         Err(late(driver))
@@ -131,8 +131,8 @@ impl Sessions {
 
 impl Registry {
     /// The session of `region`, or of any region if the client has no connection.
-    fn find(&mut self, region: Option<RegionId>) -> Option<Arc<Numbers>> {
-        self.by_region.retain(|_, numbers| !numbers.is_retired.load(Ordering::Relaxed));
+    fn find(&mut self, region: Option<RegionId>) -> Option<Arc<SharedSession>> {
+        self.by_region.retain(|_, session| !session.is_retired.load(Ordering::Relaxed));
         match region {
             Some(region) => self.by_region.get(&region).cloned(),
             None => self.by_region.values().next().cloned(),
@@ -141,9 +141,9 @@ impl Registry {
 
     /// Adds a session, and returns its region.
     fn add(&mut self, state: SessionState) -> RegionId {
-        let (region, (is_retired, has_room)) = (state.region, Default::default());
-        let numbers = Numbers { state: Mutex::new(state), is_retired, has_room };
-        self.by_region.insert(region, Arc::new(numbers));
+        let (region, (is_retired, slot_freed)) = (state.region, Default::default());
+        let session = SharedSession { state: Mutex::new(state), is_retired, slot_freed };
+        self.by_region.insert(region, Arc::new(session));
         region
     }
 }
@@ -161,7 +161,7 @@ fn register(caller: &Caller<Tasks>) -> Arc<Registration> {
     registration
 }
 
-impl Numbers {
+impl SharedSession {
     fn begin(&self) -> Option<u64> {
         let mut state = locked(&self.state);
         (!state.is_full()).then(|| state.begin())
@@ -169,20 +169,21 @@ impl Numbers {
 
     fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
-        self.has_room.notify();
+        self.slot_freed.notify();
     }
 }
 
-impl Drop for Seat {
+impl Drop for WindowSlot {
     fn drop(&mut self) {
-        locked(&self.numbers.state).end(self.sequence);
-        self.numbers.has_room.notify();
+        locked(&self.session.state).end(self.sequence);
+        self.session.slot_freed.notify();
     }
 }
 
 fn late(driver: &Tasks) -> ClientError {
-    let cause = driver.line.as_ref().and_then(|line| line.failure()).unwrap_or_else(|| {
-        "the timeout expired while the write waited for a session, or for earlier writes".into()
-    });
+    let cause =
+        driver.channel.as_ref().and_then(|channel| channel.failure()).unwrap_or_else(|| {
+            "the timeout expired while the write waited for a session, or for earlier writes".into()
+        });
     ClientError::NotSent { cause }
 }

@@ -54,8 +54,8 @@ impl<S: Source> Steps<S> {
     }
 
     fn idle(mut reader: Box<Reader<S>>) -> Self {
-        // A reader that pauses must not keep a connection open that its line has left.
-        if reader.caller.driver.line.is_some() {
+        // A reader that pauses must not keep a connection open that its channel has left.
+        if reader.caller.driver.channel.is_some() {
             (reader.caller.connection, reader.caller.seen_move) = (None, 0);
         }
         Self::Idle(reader)

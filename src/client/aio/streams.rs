@@ -3,7 +3,7 @@
 use super::Client;
 use super::driver::Tasks;
 use super::steps::{Next, Source, Steps};
-use crate::core::election::Succession;
+use crate::core::election::LeaderWatcher;
 use crate::core::scan::Pager;
 use crate::core::watch::Watcher;
 use crate::core::{Caller, Driver};
@@ -41,7 +41,7 @@ pub struct Watch {
 /// after an error.
 #[derive(Debug)]
 #[must_use = "an observer fetches changes only while it is read"]
-pub struct Observer(Steps<Succession>);
+pub struct Observer(Steps<LeaderWatcher>);
 
 /// # Scans and watches
 impl Client {
@@ -134,9 +134,9 @@ impl Client {
     pub async fn observe(&self, name: impl AsRef<[u8]>) -> Result<Observer, ClientError> {
         let (mut caller, name) = (self.waiting_caller(), name.as_ref().to_vec());
         self.read(async move {
-            let mut succession = Succession::start(&mut caller, &name).await;
-            succession.take_start_failure().map_or(Ok(()), Err)?;
-            Ok(Observer(Steps::new(succession, caller)))
+            let mut leaders = LeaderWatcher::start(&mut caller, &name).await;
+            leaders.take_start_failure().map_or(Ok(()), Err)?;
+            Ok(Observer(Steps::new(leaders, caller)))
         })
         .await
     }
@@ -239,7 +239,7 @@ impl Source for Watcher {
     }
 }
 
-impl Source for Succession {
+impl Source for LeaderWatcher {
     type Item = Option<Entry>;
 
     fn ready(&mut self) -> Poll<Next<Option<Entry>>> {

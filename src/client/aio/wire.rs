@@ -10,7 +10,7 @@
 //! - The connection closes when its last user has left it.
 
 use super::runtime::Runtime;
-use crate::core::attempt::{Broken, Unanswered};
+use crate::core::attempt::{Unanswered, WireError};
 use crate::core::call::is_timeout;
 use crate::core::deadline::{Limits, after};
 use crate::core::{Health, Wire};
@@ -39,7 +39,7 @@ struct Users(Arc<Requests>);
 pub(super) struct Requests {
     runtime: Arc<dyn Runtime>,
     /// How long the node may serve nothing.
-    patience: Duration,
+    max_silence: Duration,
     last_id: AtomicU64,
     state: Mutex<State>,
 }
@@ -53,7 +53,7 @@ struct State {
     /// When the connection becomes overdue, unless the node serves a request before. It is set by a
     /// request that has timed out or was canceled.
     overdue_at: Option<Nanos>,
-    broken: Option<Broken>,
+    broken: Option<WireError>,
     is_unused: bool,
     pump: Option<Waker>,
 }
@@ -74,10 +74,10 @@ pub(super) enum Work {
 
 impl SharedWire {
     /// A wire, and the requests that its pump must serve.
-    pub fn new(runtime: &Arc<dyn Runtime>, patience: Duration) -> (Self, Arc<Requests>) {
+    pub fn new(runtime: &Arc<dyn Runtime>, max_silence: Duration) -> (Self, Arc<Requests>) {
         let (last_id, state) = Default::default();
         let requests =
-            Arc::new(Requests { runtime: Arc::clone(runtime), patience, last_id, state });
+            Arc::new(Requests { runtime: Arc::clone(runtime), max_silence, last_id, state });
         (Self(Arc::new(Users(Arc::clone(&requests)))), requests)
     }
 
@@ -100,11 +100,12 @@ impl Wire for SharedWire {
         let mut frame = Vec::new();
         request
             .encode_with_flags(&mut frame, id, limits.in_ms(sent), flags)
-            .map_err(|e| Unanswered::unsent(Broken::Io(e.to_string())))?;
+            .map_err(|e| Unanswered::unsent(WireError::Io(e.to_string())))?;
 
         let mut reply = requests.enqueue(id, frame)?;
         let mut end = limits.end_of_wait(sent, sent);
-        let _place = Place { requests, id, overdue_at: end.max(after(sent, requests.patience)) };
+        let _pending =
+            PendingRequest { requests, id, overdue_at: end.max(after(sent, requests.max_silence)) };
         loop {
             if let Some(outcome) = runtime.until(end, &mut reply).await {
                 return outcome.expect("each waiting request gets an outcome");
@@ -119,7 +120,7 @@ impl Wire for SharedWire {
                 let was_queued = state.queued.remove(&id).is_some();
                 let step = if was_queued { "send" } else { "receive" };
                 let ms = now.since(sent) / 1_000_000;
-                let cause = Broken::Silent(format!("{step}: timed out after {ms} ms"));
+                let cause = WireError::Silent(format!("{step}: timed out after {ms} ms"));
                 return Err(Unanswered {
                     cause,
                     sent_as: (!was_queued).then_some(id),
@@ -143,13 +144,13 @@ impl Wire for SharedWire {
 }
 
 /// Withdraws the request of a call that is canceled or has timed out.
-struct Place<'r> {
+struct PendingRequest<'r> {
     requests: &'r Requests,
     id: u64,
     overdue_at: Nanos,
 }
 
-impl Drop for Place<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         let mut state = locked(&self.requests.state);
         let id = self.id;
@@ -220,16 +221,18 @@ impl Requests {
     }
 
     /// Passes a reply to its caller, if that caller still waits.
-    pub fn deliver(&self, id: u64, response: Response) -> Result<(), Broken> {
+    pub fn deliver(&self, id: u64, response: Response) -> Result<(), WireError> {
         let mut state = locked(&self.state);
         let is_issued = (1..=self.last_id.load(Ordering::Relaxed)).contains(&id);
         if !is_issued || state.in_flight == 0 || state.queued.contains_key(&id) {
-            return Err(Broken::Protocol(format!("received a reply to the unknown request {id}")));
+            return Err(WireError::Protocol(format!(
+                "received a reply to the unknown request {id}"
+            )));
         }
 
         state.in_flight -= 1;
         if is_timeout(&response) {
-            state.doubt_until(after(self.runtime.now(), self.patience));
+            state.doubt_until(after(self.runtime.now(), self.max_silence));
         } else {
             state.overdue_at = None;
         }
@@ -240,7 +243,7 @@ impl Requests {
     }
 
     /// Ends all requests. Only the first cause counts.
-    pub fn fail(&self, cause: Broken) {
+    pub fn fail(&self, cause: WireError) {
         let mut state = locked(&self.state);
         let cause = state.broken.get_or_insert(cause).clone();
         let (queued, was_alone) = (std::mem::take(&mut state.queued), state.in_flight == 1);

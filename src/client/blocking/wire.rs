@@ -3,7 +3,7 @@
 use super::socket::Socket;
 use super::{CLOCK, left};
 use crate::ClientOptions;
-use crate::core::attempt::{Broken, Unanswered};
+use crate::core::attempt::{Unanswered, WireError};
 use crate::core::deadline::{Limits, connect_deadline, handshake_deadline, with_grace};
 use crate::core::inbox::Inbox;
 use crate::core::{Health, Wire};
@@ -33,12 +33,12 @@ impl BlockingWire {
         address: SocketAddr,
         options: &ClientOptions,
         deadline: Nanos,
-    ) -> Result<Self, Broken> {
+    ) -> Result<Self, WireError> {
         let now = CLOCK.now();
         let time = Duration::from_nanos(connect_deadline(now, options, deadline).since(now));
         let stream =
-            TcpStream::connect_timeout(&address, time).map_err(|e| Broken::of_connect(&e))?;
-        stream.set_nodelay(true).map_err(|e| Broken::Io(format!("TCP_NODELAY: {e}")))?;
+            TcpStream::connect_timeout(&address, time).map_err(|e| WireError::of_connect(&e))?;
+        stream.set_nodelay(true).map_err(|e| WireError::Io(format!("TCP_NODELAY: {e}")))?;
 
         let limit = handshake_deadline(CLOCK.now(), options, deadline);
         let timeout = left(limit);
@@ -59,16 +59,16 @@ impl BlockingWire {
         request: &Request<'_>,
         flags: u16,
         deadline: Nanos,
-    ) -> Result<u64, Broken> {
+    ) -> Result<u64, WireError> {
         let (id, ms) = (self.next_id, Limits::at(deadline).in_ms(CLOCK.now()));
-        request.encode_with_flags(out, id, ms, flags).map_err(|e| Broken::Io(e.to_string()))?;
+        request.encode_with_flags(out, id, ms, flags).map_err(|e| WireError::Io(e.to_string()))?;
         self.next_id += 1;
         Ok(id)
     }
 
     /// Hands all of `bytes` to the kernel. On an error the last frame in them was not handed over
     /// completely, so the server cannot have taken it.
-    pub fn send(&mut self, bytes: &[u8], deadline: Nanos) -> Result<(), Broken> {
+    pub fn send(&mut self, bytes: &[u8], deadline: Nanos) -> Result<(), WireError> {
         self.last_used = CLOCK.now();
         let limit = with_grace(deadline);
         let timeout = Duration::from_nanos(limit.since(self.last_used));
@@ -76,7 +76,7 @@ impl BlockingWire {
     }
 
     /// The next reply, and the id of the request that it answers.
-    pub fn receive(&mut self, limits: Limits) -> Result<(u64, Response), Broken> {
+    pub fn receive(&mut self, limits: Limits) -> Result<(u64, Response), WireError> {
         let mut last_arrival = self.last_used;
         loop {
             if let Some(reply) = self.inbox.take_reply()? {
@@ -94,16 +94,16 @@ impl BlockingWire {
         self.inbox.has_frame()
     }
 
-    fn fill(&mut self, limit: Nanos) -> Result<(), Broken> {
+    fn fill(&mut self, limit: Nanos) -> Result<(), WireError> {
         // The timeout is zero if the caller is late. A reply that has already arrived is still
         // read.
         let timeout = left(limit);
-        match self.inbox.fill(|room| self.socket.read(room, timeout)) {
+        match self.inbox.fill(|buffer| self.socket.read(buffer, timeout)) {
             Ok(()) => Ok(()),
             Err(e) if e.kind() == ErrorKind::Interrupted => Ok(()),
-            Err(e) if e.kind() == ErrorKind::Other => Err(Broken::Io(e.to_string())),
+            Err(e) if e.kind() == ErrorKind::Other => Err(WireError::Io(e.to_string())),
             Err(e) if e.kind() == ErrorKind::WouldBlock && timeout.is_zero() => {
-                Err(Broken::Silent("the deadline passed before the reply arrived".into()))
+                Err(WireError::Silent("the deadline passed before the reply arrived".into()))
             }
             Err(e) => Err(describe("receive: ", &e, timeout)),
         }
@@ -128,7 +128,7 @@ impl Wire for BlockingWire {
                 }
                 return Ok(response);
             }
-            Ok((about, _)) => Broken::Protocol(format!(
+            Ok((about, _)) => WireError::Protocol(format!(
                 "expected a reply to request {id}, received one to request {about}"
             )),
             Err(cause) => cause,
@@ -146,13 +146,13 @@ impl Wire for BlockingWire {
     }
 }
 
-fn describe(step: &str, e: &std::io::Error, timeout: Duration) -> Broken {
+fn describe(step: &str, e: &std::io::Error, timeout: Duration) -> WireError {
     match e.kind() {
-        ErrorKind::TimedOut if e.get_ref().is_some() => Broken::Silent(format!("{step}{e}")),
+        ErrorKind::TimedOut if e.get_ref().is_some() => WireError::Silent(format!("{step}{e}")),
         // What a blocking socket with a timeout reports.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-            Broken::Silent(format!("{step}timed out after {} ms", timeout.as_millis()))
+            WireError::Silent(format!("{step}timed out after {} ms", timeout.as_millis()))
         }
-        _ => Broken::Io(format!("{step}{e}")),
+        _ => WireError::Io(format!("{step}{e}")),
     }
 }

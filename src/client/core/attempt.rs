@@ -11,7 +11,7 @@ pub(crate) const LAST_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Why there is no reply.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Broken {
+pub(crate) enum WireError {
     /// No machine has accepted or refused the connection in time.
     #[error("{0}")]
     Unreachable(String),
@@ -30,7 +30,7 @@ pub(crate) enum Broken {
     Protocol(String),
 }
 
-impl Broken {
+impl WireError {
     pub fn of_connect(error: &io::Error) -> Self {
         match error.kind() {
             ErrorKind::TimedOut => Self::Unreachable(format!("connect: {error}")),
@@ -42,7 +42,7 @@ impl Broken {
 /// How an exchange has failed.
 #[derive(Debug)]
 pub(crate) struct Unanswered {
-    pub cause: Broken,
+    pub cause: WireError,
     /// The request's id, if the server may have received all of its frame.
     pub sent_as: Option<u64>,
     /// The connection had no other request in flight.
@@ -50,19 +50,19 @@ pub(crate) struct Unanswered {
 }
 
 impl Unanswered {
-    pub const fn unsent(cause: Broken) -> Self {
+    pub const fn unsent(cause: WireError) -> Self {
         Self { cause, sent_as: None, was_alone: false }
     }
 
     /// What the failure means for the request.
-    pub fn into_attempt(self) -> Attempt {
-        let Some(id) = self.sent_as else { return Attempt::NotSent(self.cause.to_string()) };
+    pub fn into_attempt(self) -> AttemptError {
+        let Some(id) = self.sent_as else { return AttemptError::NotSent(self.cause.to_string()) };
         let (reply, about) = match self.cause {
-            Broken::Unreachable(cause) | Broken::Silent(cause) | Broken::Io(cause) => {
-                return Attempt::Lost(cause);
+            WireError::Unreachable(cause) | WireError::Silent(cause) | WireError::Io(cause) => {
+                return AttemptError::Lost(cause);
             }
-            Broken::Protocol(cause) => return Attempt::Protocol(cause),
-            Broken::Closed(reply, about) => (reply, about),
+            WireError::Protocol(cause) => return AttemptError::Protocol(cause),
+            WireError::Closed(reply, about) => (reply, about),
         };
 
         let is_refused = match reply.code {
@@ -72,13 +72,17 @@ impl Unanswered {
             ErrorCode::TooManyConnections | ErrorCode::SlowFrame if self.was_alone => true,
             _ => about == id,
         };
-        if is_refused { Attempt::Refused(reply) } else { Attempt::Lost(reply.to_string()) }
+        if is_refused {
+            AttemptError::Refused(reply)
+        } else {
+            AttemptError::Lost(reply.to_string())
+        }
     }
 }
 
 /// How one attempt ended without an answer.
 #[derive(Clone, Debug)]
-pub(crate) enum Attempt {
+pub(crate) enum AttemptError {
     /// The server cannot have taken the request.
     NotSent(String),
     /// No connection was made, and a node has refused HELLO or AUTH with `BUSY`.

@@ -1,7 +1,7 @@
 //! [`Binding`]: keeps the connections of a router's client within one region.
 
 use super::Wire;
-use super::attempt::Broken;
+use super::attempt::WireError;
 use super::connection::Connection;
 use super::home::Home;
 use beachdb_base::region::RegionMap;
@@ -14,32 +14,34 @@ use beachdb_proto::{ErrorCode, HelloReply, RegionsReply, Request, Response};
 pub(crate) struct Binding {
     region: Option<RegionId>,
     /// The map that came with the last new connection.
-    news: Option<RegionMap>,
+    map_update: Option<RegionMap>,
 }
 
 impl Binding {
     pub const fn to(region: RegionId) -> Self {
-        Self { region: Some(region), news: None }
+        Self { region: Some(region), map_update: None }
     }
 
     pub const fn region(&self) -> Option<RegionId> {
         self.region
     }
 
-    pub const fn take_news(&mut self) -> Option<RegionMap> {
-        self.news.take()
+    pub const fn take_map(&mut self) -> Option<RegionMap> {
+        self.map_update.take()
     }
 
     /// Refuses a new connection to another region.
-    pub fn check(&mut self, hello: &HelloReply) -> Result<(), Broken> {
+    pub fn check(&mut self, hello: &HelloReply) -> Result<(), WireError> {
         let found = hello.region().unwrap_or(RegionId::FIRST);
         if !found.is_valid() {
-            return Err(Broken::Io("this replica is new, and does not know its region yet".into()));
+            return Err(WireError::Io(
+                "this replica is new, and does not know its region yet".into(),
+            ));
         }
-        let wanted = *self.region.get_or_insert(found);
-        if found != wanted {
-            return Err(Broken::Io(format!(
-                "this port belongs to region {found}, not to region {wanted}"
+        let expected = *self.region.get_or_insert(found);
+        if found != expected {
+            return Err(WireError::Io(format!(
+                "this port belongs to region {found}, not to region {expected}"
             )));
         }
         Ok(())
@@ -51,20 +53,20 @@ impl Binding {
         connection: &mut Connection<impl Wire>,
         home: &Home,
         deadline: Nanos,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), WireError> {
         if connection.hello().region().is_none() {
             return Ok(());
         }
         match connection.ask(&Request::Regions, deadline).await? {
             Response::Regions(json) => {
-                self.news = RegionsReply::from_json(&json).map(|reply| reply.map);
-                self.news.iter().for_each(|map| home.learn(map));
+                self.map_update = RegionsReply::from_json(&json).map(|reply| reply.map);
+                self.map_update.iter().for_each(|map| home.learn(map));
             }
             // Each request with a key gets this error, too, and reports it.
             Response::Error(error) if error.code == ErrorCode::Unauthenticated => {}
-            Response::Error(error) => return Err(Broken::Io(error.to_string())),
+            Response::Error(error) => return Err(WireError::Io(error.to_string())),
             other => {
-                return Err(Broken::Protocol(format!("unexpected reply to REGIONS: {other:?}")));
+                return Err(WireError::Protocol(format!("unexpected reply to REGIONS: {other:?}")));
             }
         }
         Ok(())

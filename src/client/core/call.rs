@@ -1,6 +1,6 @@
 //! The attempts of one request: which errors lead to a retry, at which node, and after what pause.
 
-use super::attempt::{Attempt, BACKOFF, Broken, LAST_BACKOFF, Subject};
+use super::attempt::{AttemptError, BACKOFF, LAST_BACKOFF, Subject, WireError};
 use super::deadline::Limits;
 use super::{Caller, Driver, Wire};
 use crate::ClientError;
@@ -117,11 +117,12 @@ impl<D: Driver> Caller<D> {
     /// Fails if another task has chosen a different first cluster in the meantime. `lost` is the
     /// effect of the request so far.
     fn check_home(&mut self, lost: Effect) -> Result<(), ClientError> {
-        if !self.is_astray() {
+        if !self.is_in_other_cluster() {
             return Ok(());
         }
         self.connection = None;
-        Err(self.failure(Attempt::Lost("the node belongs to a different cluster".into()), lost))
+        Err(self
+            .failure(AttemptError::Lost("the node belongs to a different cluster".into()), lost))
     }
 
     /// Sends the request on the current connection, and waits for the reply.
@@ -136,7 +137,7 @@ impl<D: Driver> Caller<D> {
         let outcome = connection.wire.exchange(request, flags, limits).await;
         let has_timed_out = match &outcome {
             Ok(response) => is_timeout(response),
-            Err(unanswered) => matches!(unanswered.cause, Broken::Silent(_)),
+            Err(unanswered) => matches!(unanswered.cause, WireError::Silent(_)),
         };
         if has_timed_out {
             D::timed_out(self, time);
@@ -156,7 +157,7 @@ impl<D: Driver> Caller<D> {
             Err(unanswered) => {
                 let attempt = unanswered.into_attempt();
                 self.connection = None;
-                if matches!(attempt, Attempt::Lost(_)) {
+                if matches!(attempt, AttemptError::Lost(_)) {
                     self.route.rotate();
                 }
                 Err(self.failure(attempt, lost))
@@ -222,8 +223,8 @@ impl<D: Driver> Caller<D> {
         self.leave_node();
     }
 
-    /// Leaves a node that has no room for another watch, if there are others. Each node has room of
-    /// its own.
+    /// Leaves a node that has reached its watch limit, if there are others. Each node has its own
+    /// limit.
     pub(super) fn leaves_full_node(&mut self, request: &Request<'_>, error: &ClientError) -> bool {
         let is_full = matches!(request, Request::Watch { .. })
             && error.code() == Some(ErrorCode::Busy)
@@ -249,7 +250,7 @@ impl<D: Driver> Caller<D> {
             self.route.redirected(named_leader(reply));
         } else if reply.code == ErrorCode::ShuttingDown {
             self.connection = None;
-            self.route.goes_away();
+            self.route.shutting_down();
         } else if reply.code.closes_connection() {
             self.connection = None;
             self.route.redirected(None);
@@ -269,18 +270,22 @@ impl<D: Driver> Caller<D> {
 
     /// The error for an attempt without an answer; `lost` is the effect of the request,
     /// [`Effect::Unknown`] when it may have been taken.
-    pub fn failure(&mut self, attempt: Attempt, lost: Effect) -> ClientError {
+    pub fn failure(&mut self, attempt: AttemptError, lost: Effect) -> ClientError {
         let endpoint = self.route.asked().to_owned();
         match attempt {
-            Attempt::NotSent(cause) | Attempt::Busy(cause) => ClientError::NotSent { cause },
-            Attempt::Refused(reply) => {
+            AttemptError::NotSent(cause) | AttemptError::Busy(cause) => {
+                ClientError::NotSent { cause }
+            }
+            AttemptError::Refused(reply) => {
                 self.after_refusal(&reply);
                 // If the request was not sent, the reply's effect refers to HELLO or AUTH instead.
                 let effect = if lost == Effect::Unknown { reply.effect } else { lost };
                 ClientError::Refused { endpoint, reply: ErrorReply { effect, ..reply } }
             }
-            Attempt::Protocol(cause) => ClientError::Protocol { endpoint, cause, effect: lost },
-            Attempt::Lost(cause) => match lost {
+            AttemptError::Protocol(cause) => {
+                ClientError::Protocol { endpoint, cause, effect: lost }
+            }
+            AttemptError::Lost(cause) => match lost {
                 Effect::Unknown => ClientError::Unknown { endpoint, cause, code: None },
                 Effect::NotApplied => ClientError::NotSent { cause },
                 _ => ClientError::NoAnswer { endpoint, cause },

@@ -21,7 +21,7 @@ pub(crate) struct Caller<D: Driver> {
     pub timeout: Duration,
     pub connection: Option<Connection<D::Wire>>,
     pub route: Route,
-    /// The move count of the shared line when this caller last copied it, or 0.
+    /// The move count of the shared channel when this caller last copied it, or 0.
     #[cfg(feature = "tokio")]
     pub seen_move: u64,
     pub retries: u64,

@@ -7,7 +7,7 @@
 mod moved;
 mod round;
 
-use super::attempt::{Attempt, Broken, Subject};
+use super::attempt::{AttemptError, Subject, WireError};
 use super::binding::Binding;
 use super::connection::Connection;
 use super::deadline::with_grace;
@@ -23,7 +23,8 @@ impl<D: Driver> Caller<D> {
     /// it also drops a connection to a blank node, which may have joined any cluster since.
     pub fn drop_stale_connection(&mut self, subject: Subject) {
         let Some(connection) = &self.connection else { return };
-        let is_unfit = (connection.is_blank() && subject == Subject::Cluster) || self.is_astray();
+        let is_unfit =
+            (connection.is_blank() && subject == Subject::Cluster) || self.is_in_other_cluster();
         match connection.wire.health() {
             Health::Overdue => self.leave_node(),
             Health::Open if !is_unfit => {}
@@ -36,7 +37,7 @@ impl<D: Driver> Caller<D> {
         &mut self,
         subject: Subject,
         deadline: Nanos,
-    ) -> Result<(), Attempt> {
+    ) -> Result<(), AttemptError> {
         if self.connection.is_some() {
             return Ok(());
         }
@@ -45,7 +46,7 @@ impl<D: Driver> Caller<D> {
     }
 
     /// Runs one round.
-    pub async fn search(&mut self, subject: Subject, deadline: Nanos) -> Result<(), Attempt> {
+    pub async fn search(&mut self, subject: Subject, deadline: Nanos) -> Result<(), AttemptError> {
         let begun = self.now();
         let mut round = Round::new(self.route.round());
         let mut neighbors = self.neighbors();
@@ -83,7 +84,7 @@ impl<D: Driver> Caller<D> {
         mut round: Round<D::Wire>,
         begun: Nanos,
         deadline: Nanos,
-    ) -> Result<(), Attempt> {
+    ) -> Result<(), AttemptError> {
         // A short call may give a distant node too little time. So an unreachable address counts as
         // gone only after the client has tried for the whole connect timeout.
         let since = *self.unreachable_since.get_or_insert(begun);
@@ -95,7 +96,7 @@ impl<D: Driver> Caller<D> {
             let refusal = round.final_refusal(given, self.home.is_known(), has_waited);
             let Some((endpoint, reply)) = refusal else { return Err(round.failure()) };
             self.route.asking(endpoint);
-            return Err(Attempt::Refused(reply.clone()));
+            return Err(AttemptError::Refused(reply.clone()));
         };
 
         let (region, found) = connection.cluster().expect("a descendant has an identity");
@@ -104,8 +105,8 @@ impl<D: Driver> Caller<D> {
         self.unreachable_since = None;
         match self.complete(&mut connection, deadline).await {
             Ok(()) => self.connection = Some(connection),
-            Err(Broken::Closed(reply, _)) => return Err(Attempt::Refused(reply)),
-            Err(broken) => return Err(Attempt::NotSent(format!("{endpoint}: {broken}"))),
+            Err(WireError::Closed(reply, _)) => return Err(AttemptError::Refused(reply)),
+            Err(broken) => return Err(AttemptError::NotSent(format!("{endpoint}: {broken}"))),
         }
         Ok(())
     }
@@ -117,11 +118,12 @@ impl<D: Driver> Caller<D> {
         endpoint: &str,
         subject: Subject,
         deadline: Nanos,
-    ) -> Result<Option<Connection<D::Wire>>, Attempt> {
+    ) -> Result<Option<Connection<D::Wire>>, AttemptError> {
         let mut addresses = match self.resolve(endpoint, deadline).await {
             Ok(addresses) => addresses,
             Err(cause) => {
-                round.failed(Broken::Unreachable(format!("cannot resolve the address: {cause}")));
+                round
+                    .failed(WireError::Unreachable(format!("cannot resolve the address: {cause}")));
                 return Ok(None);
             }
         };
@@ -131,7 +133,7 @@ impl<D: Driver> Caller<D> {
 
         for (tried, address) in addresses.iter().enumerate() {
             if tried > 0 && self.is_overdue(deadline) {
-                round.failed(Broken::Silent(format!("no time was left for {address}")));
+                round.failed(WireError::Silent(format!("no time was left for {address}")));
                 break;
             }
             let until = self.share(deadline, addresses.len() - tried);
@@ -143,11 +145,11 @@ impl<D: Driver> Caller<D> {
             };
             match self.complete(&mut connection, until).await {
                 Ok(()) => return Ok(Some(connection)),
-                Err(Broken::Closed(reply, _)) if !reply.code.retryable() => {
-                    return Err(Attempt::Refused(reply));
+                Err(WireError::Closed(reply, _)) if !reply.code.retryable() => {
+                    return Err(AttemptError::Refused(reply));
                 }
                 Err(broken) => {
-                    if let Broken::Closed(reply, _) = &broken {
+                    if let WireError::Closed(reply, _) = &broken {
                         self.judge_first_cluster(Some(reply));
                     }
                     round.failed_at_home(broken);
@@ -207,7 +209,7 @@ impl<D: Driver> Caller<D> {
                 if relation == Relation::Descendant {
                     round.found_descendant(region, reply.message, connection);
                 } else {
-                    round.failed_at(address, Broken::Closed(reply, 0));
+                    round.failed_at(address, WireError::Closed(reply, 0));
                 }
                 None
             }
@@ -219,7 +221,7 @@ impl<D: Driver> Caller<D> {
         &mut self,
         connection: Connection<D::Wire>,
         subject: Subject,
-    ) -> Result<Connection<D::Wire>, Broken> {
+    ) -> Result<Connection<D::Wire>, WireError> {
         if let Some(binding) = &mut self.binding {
             binding.check(connection.hello())?;
         }
@@ -228,7 +230,7 @@ impl<D: Driver> Caller<D> {
                 true => "this node does not belong to a cluster yet",
                 false => "this node does not name its cluster, so it is older than 0.5.0",
             };
-            return Err(Broken::Io(why.into()));
+            return Err(WireError::Io(why.into()));
         }
         Ok(connection)
     }
@@ -238,7 +240,7 @@ impl<D: Driver> Caller<D> {
         &mut self,
         connection: &mut Connection<D::Wire>,
         deadline: Nanos,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), WireError> {
         connection.log_in(&self.options, deadline).await?;
         match &mut self.binding {
             Some(binding) => binding.fetch_map(connection, &self.home, deadline).await,

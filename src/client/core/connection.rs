@@ -4,7 +4,7 @@
 //! is never reused.
 
 use super::Wire;
-use super::attempt::Broken;
+use super::attempt::WireError;
 use super::deadline::Limits;
 use crate::ClientOptions;
 use beachdb_base::access::Secret;
@@ -40,7 +40,7 @@ impl<W: Wire> Connection<W> {
         options: &ClientOptions,
         redirect: bool,
         deadline: Nanos,
-    ) -> Result<Self, Broken> {
+    ) -> Result<Self, WireError> {
         let request = HelloRequest {
             min_version: PROTOCOL_VERSION,
             max_version: PROTOCOL_VERSION,
@@ -79,21 +79,25 @@ impl<W: Wire> Connection<W> {
         &mut self,
         request: &Request<'_>,
         deadline: Nanos,
-    ) -> Result<Response, Broken> {
+    ) -> Result<Response, WireError> {
         ask(&mut self.wire, request, deadline).await
     }
 
     /// Asks for the members. Returns `None` if the node refuses.
-    pub async fn members(&mut self, deadline: Nanos) -> Result<Option<MembersStatus>, Broken> {
+    pub async fn members(&mut self, deadline: Nanos) -> Result<Option<MembersStatus>, WireError> {
         match self.ask(&Request::Members, deadline).await? {
             Response::Members(json) => Ok(serde_json::from_str(&json).ok()),
             Response::Error(_) => Ok(None),
-            other => Err(Broken::Protocol(format!("unexpected reply to MEMBERS: {other:?}"))),
+            other => Err(WireError::Protocol(format!("unexpected reply to MEMBERS: {other:?}"))),
         }
     }
 
     /// Sends the login of `options`, if there is one and it was not sent before.
-    pub async fn log_in(&mut self, options: &ClientOptions, deadline: Nanos) -> Result<(), Broken> {
+    pub async fn log_in(
+        &mut self,
+        options: &ClientOptions,
+        deadline: Nanos,
+    ) -> Result<(), WireError> {
         let Some(login) = &options.login else { return Ok(()) };
         if std::mem::replace(&mut self.is_logged_in, true) {
             return Ok(());
@@ -101,8 +105,8 @@ impl<W: Wire> Connection<W> {
         let token = Secret(login.token.reveal().as_bytes());
         match self.ask(&Request::Auth(AuthRequest { user: &login.user, token }), deadline).await? {
             Response::LoggedIn => Ok(()),
-            Response::Error(reply) => Err(Broken::Closed(reply, 0)),
-            other => Err(Broken::Protocol(format!("unexpected reply to AUTH: {other:?}"))),
+            Response::Error(reply) => Err(WireError::Closed(reply, 0)),
+            other => Err(WireError::Protocol(format!("unexpected reply to AUTH: {other:?}"))),
         }
     }
 }
@@ -111,7 +115,7 @@ async fn ask(
     wire: &mut impl Wire,
     request: &Request<'_>,
     deadline: Nanos,
-) -> Result<Response, Broken> {
+) -> Result<Response, WireError> {
     wire.exchange(request, 0, Limits::at(deadline)).await.map_err(|failure| failure.cause)
 }
 
@@ -119,11 +123,11 @@ async fn greet(
     wire: &mut impl Wire,
     hello: HelloRequest<'_>,
     deadline: Nanos,
-) -> Result<HelloReply, Broken> {
+) -> Result<HelloReply, WireError> {
     match ask(wire, &Request::Hello(hello), deadline).await? {
         Response::Hello(reply) => Ok(reply),
-        Response::Error(reply) => Err(Broken::Closed(reply, 0)),
-        other => Err(Broken::Protocol(format!("unexpected reply to HELLO: {other:?}"))),
+        Response::Error(reply) => Err(WireError::Closed(reply, 0)),
+        other => Err(WireError::Protocol(format!("unexpected reply to HELLO: {other:?}"))),
     }
 }
 

@@ -1,7 +1,7 @@
 //! [`Driver`] and [`Wire`]: all that the core needs from its surroundings.
 
 use super::Caller;
-use super::attempt::{Attempt, Broken, Subject, Unanswered};
+use super::attempt::{AttemptError, Subject, Unanswered, WireError};
 use super::deadline::Limits;
 use super::keeper::Keeper;
 use crate::ClientOptions;
@@ -42,7 +42,7 @@ pub(crate) trait Driver: Clone + Debug + Send + Sync + 'static {
         address: SocketAddr,
         options: &ClientOptions,
         deadline: Nanos,
-    ) -> impl Future<Output = Result<Self::Wire, Broken>> + Send;
+    ) -> impl Future<Output = Result<Self::Wire, WireError>> + Send;
 
     /// Runs `task` in the background.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> io::Result<()>;
@@ -70,7 +70,7 @@ pub(crate) trait Driver: Clone + Debug + Send + Sync + 'static {
         caller: &mut Caller<Self>,
         subject: Subject,
         deadline: Nanos,
-    ) -> impl Future<Output = Result<(), Attempt>> + Send {
+    ) -> impl Future<Output = Result<(), AttemptError>> + Send {
         caller.search(subject, deadline)
     }
 

@@ -1,4 +1,4 @@
-//! [`Succession`]: follows the leaders of an election through a copy of its queue.
+//! [`LeaderWatcher`]: follows the leaders of an election through a copy of its queue.
 
 use super::lock::is_transient;
 use super::queue::{self, Queue};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The state of an observer. A leader of `None` is a time without a leader.
 #[derive(Debug)]
-pub(crate) struct Succession {
+pub(crate) struct LeaderWatcher {
     watcher: Watcher,
     prefix: Vec<u8>,
     /// `None`: it must be read.
@@ -32,11 +32,11 @@ impl<D: Driver> Caller<D> {
     }
 }
 
-impl Succession {
+impl LeaderWatcher {
     /// Reads the present leader. Otherwise the result has a [failure](Self::take_start_failure).
     pub async fn start(caller: &mut Caller<impl Driver>, name: &[u8]) -> Self {
         let prefix = queue::prefix(name);
-        let mut succession = Self {
+        let mut leaders = Self {
             watcher: Watcher::new(WatchOptions::prefix(&prefix)),
             prefix,
             queue: None,
@@ -45,8 +45,8 @@ impl Succession {
             is_over: false,
             start_failure: None,
         };
-        succession.start_failure = succession.read(caller).await.err();
-        succession
+        leaders.start_failure = leaders.read(caller).await.err();
+        leaders
     }
 
     pub const fn take_start_failure(&mut self) -> Option<ClientError> {

@@ -130,7 +130,7 @@ impl<D: Driver> Caller<D> {
 
     /// Whether a sibling has chosen another cluster than that of the connection, before this caller
     /// has been served.
-    pub fn is_astray(&self) -> bool {
+    pub fn is_in_other_cluster(&self) -> bool {
         !self.has_confirmed_home
             && self.cluster().is_some_and(|(region, found)| {
                 locked(&self.home.0).lineage.relation(region, found.uid) != Relation::Same

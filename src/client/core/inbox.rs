@@ -1,6 +1,6 @@
 //! [`Inbox`]: turns the bytes of a connection into replies.
 
-use super::attempt::Broken;
+use super::attempt::WireError;
 use beachdb_base::change::ChangeKind;
 use beachdb_base::txn::{OpResult, TxnResult};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FrameHeader};
@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use std::io;
 
 const READ_CHUNK: usize = 16 << 10;
-/// The most bytes of a large frame that one read takes. The room for a read is zeroed first.
+/// The most bytes of a large frame that one read takes. The buffer for a read is zeroed first.
 const LARGE_READ_CHUNK: usize = 256 << 10;
 
 /// The received bytes that no reply has used yet.
@@ -31,9 +31,9 @@ impl Inbox {
     }
 
     /// The next reply, and the id of the request that it answers.
-    pub fn take_reply(&mut self) -> Result<Option<(u64, Response)>, Broken> {
+    pub fn take_reply(&mut self) -> Result<Option<(u64, Response)>, WireError> {
         match frame::decode(&self.input, CrcPolicy::Required) {
-            Err(e) => Err(Broken::Protocol(e.to_string())),
+            Err(e) => Err(WireError::Protocol(e.to_string())),
             Ok(Decoded::Frame { header, consumed, .. }) => {
                 let body = self.take_body(consumed);
                 Ok(Some((header.request_id, decode_reply(&header, &body)?)))
@@ -78,12 +78,13 @@ impl Inbox {
     }
 }
 
-/// Decodes a reply; an error about the connection is [`Broken::Closed`].
-fn decode_reply(header: &FrameHeader, body: &Bytes) -> Result<Response, Broken> {
-    let response = Response::decode(header, body).map_err(|e| Broken::Protocol(e.to_string()))?;
+/// Decodes a reply; an error about the connection is [`WireError::Closed`].
+fn decode_reply(header: &FrameHeader, body: &Bytes) -> Result<Response, WireError> {
+    let response =
+        Response::decode(header, body).map_err(|e| WireError::Protocol(e.to_string()))?;
     match response {
         Response::Error(reply) if header.opcode == CONNECTION_OPCODE | REPLY_BIT => {
-            Err(Broken::Closed(reply, header.request_id))
+            Err(WireError::Closed(reply, header.request_id))
         }
         mut other => {
             separate(&mut other, body.len());

@@ -1,7 +1,7 @@
 //! [`Keeper`]: the thread or task that renews leases.
 //!
 //! ```text
-//!  wait until a lease is due ─▶ one LEASE_RENEW for ─┬─ reply ─▶ new tenures, wake the waiters ─┐
+//!  wait until a lease is due ─▶ one LEASE_RENEW for ─┬─ reply ─▶ extend them, wake the waiters ─┐
 //!     ▲                         all nearly due ones  └─ error ─▶ next node, a short pause ──────┤
 //!     └─────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
@@ -16,8 +16,8 @@
 use super::attempt::{BACKOFF, LAST_BACKOFF};
 use super::deadline::after;
 use super::home::Home;
+use super::lifetime::{LeaseState, Lifetime};
 use super::signal::{Listener, Signal};
-use super::tenure::{LeaseState, Tenure};
 use super::{Caller, Driver};
 use crate::{ClientError, locked};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
@@ -46,9 +46,9 @@ pub(crate) struct Keeper<D: Driver> {
     /// The cluster that has granted the leases.
     uid: ClusterUid,
     home: Home,
-    kept: Mutex<Kept>,
-    /// Wakes the handles: tenures have changed.
-    has_news: Signal,
+    kept: Mutex<Leases>,
+    /// Wakes the handles: lifetimes have changed.
+    has_changed: Signal,
     /// Wakes the renewals: a lease is due earlier than they expect, or none is left.
     has_work: Signal,
     /// The caller of the last revocation, which keeps its connection for the next one.
@@ -57,8 +57,8 @@ pub(crate) struct Keeper<D: Driver> {
 
 /// What is known about the leases of one keeper.
 #[derive(Debug, Default)]
-struct Kept {
-    leases: BTreeMap<Slot, (LeaseId, Tenure)>,
+struct Leases {
+    leases: BTreeMap<Slot, (LeaseId, Lifetime)>,
     last_slot: Slot,
     is_running: bool,
     /// When the renewals wake by themselves.
@@ -124,7 +124,7 @@ impl<D: Driver> Keeper<D> {
             uid: caller.cluster_uid(),
             home: caller.home.clone(),
             kept: Mutex::default(),
-            has_news: Signal::default(),
+            has_changed: Signal::default(),
             has_work: Signal::default(),
             revoker: Mutex::new(caller.sibling()),
         })
@@ -139,7 +139,7 @@ impl<D: Driver> Keeper<D> {
         &self.driver
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn kept(&self) -> MutexGuard<'_, Leases> {
         locked(&self.kept)
     }
 
@@ -153,7 +153,7 @@ impl<D: Driver> Keeper<D> {
         self: &Arc<Self>,
         caller: &Caller<D>,
         id: LeaseId,
-        tenure: Tenure,
+        lifetime: Lifetime,
     ) -> Result<Slot, ClientError> {
         let mut kept = self.kept();
         if let Some(error) = &kept.ending {
@@ -161,8 +161,8 @@ impl<D: Driver> Keeper<D> {
         }
         let slot = Slot(kept.last_slot.0 + 1);
         kept.last_slot = slot;
-        kept.leases.insert(slot, (id, tenure));
-        if tenure.due() < kept.next_due {
+        kept.leases.insert(slot, (id, lifetime));
+        if lifetime.due() < kept.next_due {
             self.has_work.notify();
         }
         let was_running = std::mem::replace(&mut kept.is_running, true);
@@ -179,23 +179,23 @@ impl<D: Driver> Keeper<D> {
         Ok(slot)
     }
 
-    /// Stops renewing a lease. Returns its tenure, unless it was removed before.
-    pub(super) fn remove(&self, slot: Slot) -> Option<Tenure> {
+    /// Stops renewing a lease. Returns its lifetime, unless it was removed before.
+    pub(super) fn remove(&self, slot: Slot) -> Option<Lifetime> {
         let mut kept = self.kept();
-        let (_, tenure) = kept.leases.remove(&slot)?;
+        let (_, lifetime) = kept.leases.remove(&slot)?;
         kept.lost.remove(&slot);
         if kept.leases.is_empty() {
             self.has_work.notify();
         }
-        Some(tenure)
+        Some(lifetime)
     }
 
-    /// The tenure that the handle reports.
-    pub(super) fn tenure(&self, slot: Slot) -> Tenure {
+    /// The lifetime that the handle reports.
+    pub(super) fn lifetime(&self, slot: Slot) -> Lifetime {
         let kept = self.kept();
         match kept.leases.get(&slot) {
-            Some((_, tenure)) if !kept.lost.contains(&slot) => *tenure,
-            _ => Tenure::ENDED,
+            Some((_, lifetime)) if !kept.lost.contains(&slot) => *lifetime,
+            _ => Lifetime::ENDED,
         }
     }
 
@@ -205,16 +205,16 @@ impl<D: Driver> Keeper<D> {
         if kept.leases.contains_key(&slot) {
             kept.lost.insert(slot);
         }
-        self.has_news.notify();
+        self.has_changed.notify();
     }
 
     fn end_all(&self, error: ClientError) {
         let mut kept = self.kept();
         kept.ending = Some(error);
-        for (_, tenure) in kept.leases.values_mut() {
-            *tenure = Tenure::ENDED;
+        for (_, lifetime) in kept.leases.values_mut() {
+            *lifetime = Lifetime::ENDED;
         }
-        self.has_news.notify();
+        self.has_changed.notify();
     }
 
     pub(super) fn failure(&self) -> Option<ClientError> {
@@ -231,14 +231,15 @@ impl<D: Driver> Keeper<D> {
     ) -> LeaseState {
         let end = after(self.driver.now(), time);
         loop {
-            let news = self.has_news.listen();
-            let (tenure, now) = (self.tenure(slot), self.driver.now());
-            let state = tenure.state(now);
+            let change = self.has_changed.listen();
+            let (lifetime, now) = (self.lifetime(slot), self.driver.now());
+            let state = lifetime.state(now);
             if state != before || now >= end {
                 return state;
             }
-            let doubt = if state == LeaseState::Held { after(now, tenure.left(now)) } else { end };
-            self.wait(news, end.min(doubt)).await;
+            let doubt =
+                if state == LeaseState::Held { after(now, lifetime.left(now)) } else { end };
+            self.wait(change, end.min(doubt)).await;
         }
     }
 
@@ -261,9 +262,9 @@ impl<D: Driver> Keeper<D> {
 
     async fn renew(&self, mut caller: Caller<D>) {
         let mut backoff = BACKOFF;
-        let mut patience = FIRST_TRY;
+        let mut timeout = FIRST_TRY;
         while let Some(round) = self.next_round().await {
-            let time = patience.min(round.most_time).max(SHORTEST_TRY);
+            let time = timeout.min(round.most_time).max(SHORTEST_TRY);
             let request = LeaseRequest::Renew(LeaseIds::new(&round.ids));
             let sent = caller.now();
             let until = caller.after(time);
@@ -273,14 +274,14 @@ impl<D: Driver> Keeper<D> {
             match caller.as_leases(&request, response) {
                 Ok(reply) => {
                     backoff.reset();
-                    patience = FIRST_TRY;
+                    timeout = FIRST_TRY;
                     self.renewed(&round, sent, &reply);
                 }
                 // An unrelated cluster answers at every endpoint.
                 Err(error) if error.code() == Some(ErrorCode::WrongCluster) => self.end_all(error),
                 Err(error) => {
                     if Duration::from_nanos(caller.now().since(sent)) >= time / 2 {
-                        patience = (2 * patience).min(caller.timeout.max(FIRST_TRY));
+                        timeout = (2 * timeout).min(caller.timeout.max(FIRST_TRY));
                     }
                     caller.move_on(&error);
                     // No other error ends the renewals: another node, or an operator, may remove
@@ -301,7 +302,8 @@ impl<D: Driver> Keeper<D> {
             let work = self.has_work.listen();
             let due = {
                 let mut kept = self.kept();
-                let Some(due) = kept.leases.values().map(|(_, tenure)| tenure.due()).min() else {
+                let Some(due) = kept.leases.values().map(|(_, lifetime)| lifetime.due()).min()
+                else {
                     kept.is_running = false;
                     kept.failure = None;
                     return None;
@@ -325,23 +327,23 @@ impl<D: Driver> Keeper<D> {
         kept.failure = None;
         for (slot, info) in round.slots.iter().zip(&reply.leases) {
             // The handle may have been dropped.
-            if let Some((_, tenure)) = kept.leases.get_mut(slot) {
-                *tenure = Tenure::new(sent, info.ttl_ms);
+            if let Some((_, lifetime)) = kept.leases.get_mut(slot) {
+                *lifetime = Lifetime::new(sent, info.ttl_ms);
             }
         }
-        self.has_news.notify();
+        self.has_changed.notify();
     }
 }
 
-impl Kept {
-    /// The leases that are due or nearly due. If one request has no room for all, it gets the most
-    /// urgent ones.
+impl Leases {
+    /// The leases that are due or nearly due. If they do not all fit in one request, it gets the
+    /// most urgent ones.
     fn round(&self, now: Nanos) -> Round {
         let mut due: Vec<_> =
-            self.leases.iter().filter(|(_, (_, tenure))| tenure.joins(now)).collect();
-        due.sort_by_key(|(_, (_, tenure))| tenure.left(now));
+            self.leases.iter().filter(|(_, (_, lifetime))| lifetime.joins(now)).collect();
+        due.sort_by_key(|(_, (_, lifetime))| lifetime.left(now));
         due.truncate(MAX_REQUEST_LEASES);
-        let left = self.leases.values().map(|(_, tenure)| tenure.left(now));
+        let left = self.leases.values().map(|(_, lifetime)| lifetime.left(now));
         Round {
             slots: due.iter().map(|(slot, _)| **slot).collect(),
             ids: due.iter().map(|(_, (id, _))| id.0.to_be_bytes()).collect(),
@@ -357,9 +359,9 @@ mod tests {
     #[test]
     fn round_has_the_most_urgent_leases_that_fit() {
         let at = Nanos::from_millis;
-        let mut kept = Kept::default();
+        let mut kept = Leases::default();
         let mut add = |id, sent, ttl_ms| {
-            kept.leases.insert(Slot(id), (LeaseId(id), Tenure::new(at(sent), ttl_ms)));
+            kept.leases.insert(Slot(id), (LeaseId(id), Lifetime::new(at(sent), ttl_ms)));
         };
         let many = MAX_REQUEST_LEASES as u64;
         (1..=many).for_each(|id| add(id, 1_000, 12_000));

@@ -4,7 +4,7 @@
 //!   a new leader, which it may be able to reach.
 //! - A pipeline never sends a write twice, so a redirect would fail a whole window of writes.
 
-use super::attempt::{Attempt, Subject};
+use super::attempt::{AttemptError, Subject};
 use super::{Caller, Driver};
 use beachdb_base::Nanos;
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl<D: Driver> Caller<D> {
     }
 
     /// Connects to a node that leads or forwards. The connection must be idle.
-    pub async fn find_writable_node(&mut self, deadline: Nanos) -> Result<(), Attempt> {
+    pub async fn find_writable_node(&mut self, deadline: Nanos) -> Result<(), AttemptError> {
         self.review_forwarding(deadline).await;
         self.ensure_connected(Subject::Cluster, deadline).await?;
 

@@ -2,9 +2,9 @@
 
 use super::home::Home;
 use super::keeper::{Keeper, Slot};
+use super::lifetime::{LeaseState, Lifetime};
 use super::place::Place;
 use super::signal::Signal;
-use super::tenure::{LeaseState, Tenure};
 use super::{Caller, Driver};
 use crate::{ClientError, locked};
 use beachdb_base::limits::MAX_LEASE_TTL_MS;
@@ -114,7 +114,7 @@ impl<D: Driver> KeptLease<D> {
     pub fn new(caller: &Caller<D>, sent: Nanos, info: LeaseInfo) -> Result<Self, ClientError> {
         let LeaseInfo { id, ttl_ms, .. } = info;
         let keeper = caller.keeper();
-        let slot = keeper.add(caller, id, Tenure::new(sent, ttl_ms))?;
+        let slot = keeper.add(caller, id, Lifetime::new(sent, ttl_ms))?;
         let ttl = Duration::from_millis(ttl_ms);
         Ok(Self { keeper, slot, id, ttl, timeout: caller.timeout, unwatched: Mutex::default() })
     }
@@ -142,11 +142,11 @@ impl<D: Driver> KeptLease<D> {
     }
 
     pub fn state(&self) -> LeaseState {
-        self.keeper.tenure(self.slot).state(self.driver().now())
+        self.keeper.lifetime(self.slot).state(self.driver().now())
     }
 
     pub fn time_left(&self) -> Duration {
-        self.keeper.tenure(self.slot).left(self.driver().now())
+        self.keeper.lifetime(self.slot).left(self.driver().now())
     }
 
     pub fn renewal_error(&self) -> Option<ClientError> {
@@ -166,7 +166,7 @@ impl<D: Driver> KeptLease<D> {
             let (keeper, slot) = (Arc::clone(&self.keeper), self.slot);
             let watch = async move {
                 let is_over =
-                    || keeper.tenure(slot).state(keeper.driver().now()) == LeaseState::Ended;
+                    || keeper.lifetime(slot).state(keeper.driver().now()) == LeaseState::Ended;
                 caller.watch_place(&place, is_over).await;
                 keeper.lose(slot);
             };

@@ -192,7 +192,7 @@ impl Route {
 
     /// Moves to the next endpoint without a pause, because the last one refused the request while
     /// shutting down. A second call for the same endpoint changes nothing.
-    pub fn goes_away(&mut self) {
+    pub fn shutting_down(&mut self) {
         if self.at_once && self.current != self.asked {
             return;
         }
@@ -321,15 +321,15 @@ mod tests {
         ask_next(&mut route);
         route.rotate();
         for _ in 0..10 {
-            route.goes_away();
+            route.shutting_down();
         }
         assert_eq!(route.next(), "b");
         assert!(route.take_at_once());
         ask_next(&mut route);
-        route.goes_away();
+        route.shutting_down();
         assert_eq!((route.take_at_once(), route.next()), (true, "c"));
         ask_next(&mut route);
-        route.goes_away();
+        route.shutting_down();
         assert_eq!((route.take_at_once(), route.next()), (false, "a"), "all of them go away");
     }
 

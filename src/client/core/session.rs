@@ -118,7 +118,7 @@ impl<D: Driver> Caller<D> {
         if self.back_off(&mut open.backoff, error.retry_after(), open.deadline).await {
             return Ok(());
         }
-        Err(open.honest(error.clone()))
+        Err(open.overall_error(error.clone()))
     }
 
     /// Makes one attempt of a write whose batch has the numbers of a session.
@@ -188,7 +188,7 @@ impl Open {
         }
         match (error.code(), error.effect()) {
             (Some(ErrorCode::UnknownSession), _) if self.maybe_applied => {
-                Verdict::Done(Err(self.honest(error)))
+                Verdict::Done(Err(self.overall_error(error)))
             }
             // No earlier attempt can have been applied, and the server reports that this one was
             // not.
@@ -210,13 +210,13 @@ impl Open {
                 Verdict::Again(error)
             }
             _ if error.safe_to_retry() => Verdict::Again(error),
-            _ => Verdict::Done(Err(self.honest(error))),
+            _ => Verdict::Done(Err(self.overall_error(error))),
         }
     }
 
     /// Converts the error of the last attempt to the error of the whole write, which an earlier
     /// attempt may have applied.
-    pub fn honest(&self, error: ClientError) -> ClientError {
+    pub fn overall_error(&self, error: ClientError) -> ClientError {
         if !self.maybe_applied || matches!(error.effect(), Effect::Applied | Effect::Unknown) {
             return error;
         }

@@ -48,7 +48,7 @@ fn what_is_left_of_a_request_that_was_not_sent_never_leaves() {
     while socket.send(&request, CLOCK.now().plus(100_000_000)).is_ok() {
         whole += request.len();
     }
-    // Now there is room for the rest of the last one.
+    // Now the socket can take the rest of the last one.
     peer.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
     let mut got = 0;
     let mut out = vec![0; 64 << 10];

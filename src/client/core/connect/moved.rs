@@ -57,7 +57,7 @@ impl<D: Driver> Caller<D> {
             connection.log_in(&self.options, deadline).await.ok()?;
             let mut binding = Binding::to(region);
             binding.fetch_map(&mut connection, &self.home, deadline).await.ok()?;
-            return Some(binding.take_news()?.get(own)?.addresses.clone());
+            return Some(binding.take_map()?.get(own)?.addresses.clone());
         }
         None
     }

@@ -1,7 +1,7 @@
 //! [`Round`]: the results of one attempt at each endpoint, and what a client concludes from them.
 
 use crate::core::Wire;
-use crate::core::attempt::{Attempt, Broken};
+use crate::core::attempt::{AttemptError, WireError};
 use crate::core::connection::Connection;
 use crate::core::home::Home;
 use beachdb_base::RegionId;
@@ -24,7 +24,7 @@ pub(super) struct Round<W> {
 struct Tried {
     endpoint: String,
     addresses: Vec<SocketAddr>,
-    failures: Vec<Broken>,
+    failures: Vec<WireError>,
     /// The addresses that would also refuse any further attempt.
     refusing: Vec<SocketAddr>,
 }
@@ -68,28 +68,28 @@ impl<W: Wire> Round<W> {
     pub fn resolved(&mut self, addresses: &[SocketAddr]) {
         self.current().addresses = addresses.to_vec();
         if addresses.is_empty() {
-            self.failed(Broken::Io("the name has no address".into()));
+            self.failed(WireError::Io("the name has no address".into()));
         }
     }
 
-    pub fn failed(&mut self, broken: Broken) {
+    pub fn failed(&mut self, broken: WireError) {
         self.current().failures.push(broken);
     }
 
-    pub fn failed_at(&mut self, address: SocketAddr, broken: Broken) {
+    pub fn failed_at(&mut self, address: SocketAddr, broken: WireError) {
         if as_refusal(&broken).is_some() {
             self.current().refusing.push(address);
         }
         self.failed(broken);
     }
 
-    pub fn failed_at_home(&mut self, broken: Broken) {
+    pub fn failed_at_home(&mut self, broken: WireError) {
         self.has_seen_home = true;
         self.failed(broken);
     }
 
     pub fn found_descendant(&mut self, region: RegionId, cause: String, connection: Connection<W>) {
-        self.failed(Broken::Io(cause));
+        self.failed(WireError::Io(cause));
         let endpoint = self.current().endpoint.clone();
         self.descendants.push(Descendant { endpoint, region, connection });
     }
@@ -128,11 +128,11 @@ impl<W: Wire> Round<W> {
     }
 
     fn may_have_missed_home(&self, has_waited: bool) -> bool {
-        let may_be_home = |failure: &Broken| match failure {
-            Broken::Silent(_) => true,
-            Broken::Unreachable(_) => !has_waited,
-            Broken::Closed(reply, _) => reply.code.retryable(),
-            Broken::Io(_) | Broken::Protocol(_) => false,
+        let may_be_home = |failure: &WireError| match failure {
+            WireError::Silent(_) => true,
+            WireError::Unreachable(_) => !has_waited,
+            WireError::Closed(reply, _) => reply.code.retryable(),
+            WireError::Io(_) | WireError::Protocol(_) => false,
         };
         self.has_seen_home || !self.untried.is_empty() || self.failures().any(may_be_home)
     }
@@ -155,17 +155,17 @@ impl<W: Wire> Round<W> {
     }
 
     /// Describes the failure at each endpoint.
-    pub fn failure(&self) -> Attempt {
+    pub fn failure(&self) -> AttemptError {
         let mut causes = Vec::new();
         let mut is_busy = false;
         for Tried { endpoint, failures, .. } in &self.tried {
             for failure in failures {
                 match failure {
                     // With several endpoints, a protocol error only counts as a node that is down.
-                    Broken::Protocol(cause) if self.tried.len() == 1 => {
-                        return Attempt::Protocol(cause.clone());
+                    WireError::Protocol(cause) if self.tried.len() == 1 => {
+                        return AttemptError::Protocol(cause.clone());
                     }
-                    Broken::Closed(reply, _) => is_busy |= reply.code == ErrorCode::Busy,
+                    WireError::Closed(reply, _) => is_busy |= reply.code == ErrorCode::Busy,
                     _ => {}
                 }
                 causes.push(format!("{endpoint}: {failure}"));
@@ -177,7 +177,7 @@ impl<W: Wire> Round<W> {
             causes.push("no endpoint was given".to_owned());
         }
         let causes = causes.join("; ");
-        if is_busy { Attempt::Busy(causes) } else { Attempt::NotSent(causes) }
+        if is_busy { AttemptError::Busy(causes) } else { AttemptError::NotSent(causes) }
     }
 
     fn current(&mut self) -> &mut Tried {
@@ -188,7 +188,7 @@ impl<W: Wire> Round<W> {
         self.tried.iter().find(|tried| tried.endpoint == endpoint)
     }
 
-    fn failures(&self) -> impl Iterator<Item = &Broken> {
+    fn failures(&self) -> impl Iterator<Item = &WireError> {
         self.tried.iter().flat_map(|tried| &tried.failures)
     }
 }
@@ -204,9 +204,9 @@ impl Tried {
 }
 
 /// The reply with which a node would also refuse any further attempt.
-const fn as_refusal(failure: &Broken) -> Option<&ErrorReply> {
+const fn as_refusal(failure: &WireError) -> Option<&ErrorReply> {
     match failure {
-        Broken::Closed(reply, _) if !reply.code.retryable() => Some(reply),
+        WireError::Closed(reply, _) if !reply.code.retryable() => Some(reply),
         _ => None,
     }
 }

@@ -1,4 +1,4 @@
-//! [`Tenure`]: what a client knows about the lifetime of one lease. It reads no clock.
+//! [`Lifetime`]: what a client knows about the lifetime of one lease. It reads no clock.
 //!
 //! ```text
 //!  a request is sent    it is renewed           it is in doubt    the earliest expiry,
@@ -32,14 +32,14 @@ pub enum LeaseState {
 
 /// The times at which a lease must be renewed, and from which it is in doubt.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tenure {
+pub(crate) struct Lifetime {
     ttl_ns: u64,
     /// When the last acknowledged grant or renewal was sent.
     sent: Nanos,
     has_ended: bool,
 }
 
-impl Tenure {
+impl Lifetime {
     pub const ENDED: Self = Self::new(Nanos::ZERO, 0);
 
     /// After the reply to a request that was sent at `sent`. A TTL of 0 means that the lease has
@@ -85,20 +85,20 @@ mod tests {
     #[test]
     fn tenure_is_in_doubt_before_a_fast_clock_ends_the_lease() {
         let at = Nanos::from_millis;
-        let tenure = Tenure::new(at(1_000), 12_000);
-        assert_eq!(tenure.due(), at(5_000));
-        assert_eq!([3_999, 4_000].map(|ms| tenure.joins(at(ms))), [false, true]);
+        let lifetime = Lifetime::new(at(1_000), 12_000);
+        assert_eq!(lifetime.due(), at(5_000));
+        assert_eq!([3_999, 4_000].map(|ms| lifetime.joins(at(ms))), [false, true]);
         // A clock that is 20 % faster counts 12 s in 10 s.
-        assert_eq!(tenure.left(at(2_000)), Duration::from_secs(9));
-        let states = [10_999, 11_000].map(|ms| tenure.state(at(ms)));
+        assert_eq!(lifetime.left(at(2_000)), Duration::from_secs(9));
+        let states = [10_999, 11_000].map(|ms| lifetime.state(at(ms)));
         assert_eq!(states, [LeaseState::Held, LeaseState::InDoubt]);
     }
 
     #[test]
     fn tenure_that_has_ended_is_never_renewed() {
-        let tenure = Tenure::new(Nanos(5), 0);
+        let lifetime = Lifetime::new(Nanos(5), 0);
         let now = Nanos(9);
-        assert_eq!((tenure.state(now), tenure.left(now)), (LeaseState::Ended, Duration::ZERO));
-        assert_eq!((tenure.due(), tenure.joins(now)), (Nanos::MAX, false));
+        assert_eq!((lifetime.state(now), lifetime.left(now)), (LeaseState::Ended, Duration::ZERO));
+        assert_eq!((lifetime.due(), lifetime.joins(now)), (Nanos::MAX, false));
     }
 }
