@@ -1,7 +1,7 @@
-//! The command line.
+//! The command line. Each command has its summary, its help page, and its options in one place.
 
 use super::backslashes::Backslashes;
-use super::help;
+use super::help::{self, CONDITIONS, JSON_WRITTEN, Page};
 use super::options::{
     Conditions, Encoded, NodeAt, OpenRange, Sending, Wait, parse_address, parse_moment,
     parse_node_at, parse_past_moment,
@@ -18,6 +18,61 @@ use clap::{Args as ClapArgs, Parser, Subcommand};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
+
+// The paragraphs that several help pages share.
+
+const EXACTLY_ONCE: &str = "\
+    With --exactly-once, a write is retried until the deadline, even if its reply is lost, but it \
+    is applied only once. This opens a session, which requires one additional commit. All \
+    commands entered at one prompt share a session.";
+
+const EXPLAIN: &str = "\
+    With --explain, stderr shows how long the request spent in each stage, such as the disk of \
+    the node or replication. With --json, stderr shows {\"node\",\"request\":{\"opcode\",\
+    \"total_ns\",\"stages_ns\",\"completed_by\",\"waited_for\",…}}.";
+
+const TEXT: &str = "\
+    A value in an argument is taken as typed. A key with a backslash needs --raw, or --escapes, \
+    which decodes \\xNN \\n \\r \\t \\\\ \\\".";
+
+const WORDS: &str = "\
+    In the file, keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes. With --raw, \
+    escapes are not decoded.";
+
+const SNAPSHOT: &str = "\
+    --snapshot reads the data as it was after the write with this sequence number, as far back as \
+    the history reaches. A number inside a batch selects the state before this batch. A time such \
+    as 2026-03-01T02:00Z or '10m ago' selects the last revision recorded at or before it. This \
+    revision is printed to stderr. With several regions, a time needs --region.";
+
+const LOCKED_COMMAND: &str = "\
+    COMMAND runs in a process group of its own, with the variables BEACH_FENCE (the fencing \
+    number), BEACH_LEASE, and BEACH_LOCK_KEY. beachctl forwards signals to the group, and exits \
+    with the code of COMMAND. The lock is kept until the group is empty, for at most 10 s. \
+    Processes that remain are then killed, and beachctl fails.";
+
+const LOST_LOCK: &str = "\
+    If no renewal is acknowledged for two thirds of the TTL, the group and its descendants \
+    receive SIGTERM. SIGKILL follows before the lease can have expired, and the exit code is 4. \
+    They are also killed if beachctl is killed, or is suspended for that long.";
+
+const FENCE: &str = "\
+    Each holder has a greater fencing number than those before it. A request of an old holder can \
+    arrive late, so the protected resource must refuse a number that is smaller than one that it \
+    has seen. With txn, use: if $BEACH_LOCK_KEY seq = $BEACH_FENCE; if $BEACH_LOCK_KEY lease = \
+    $BEACH_LEASE.";
+
+const NO_LEASE: &str = "the lease has ended";
+
+const JSON_LEASE: &str = r#"{"lease","ttl_ms","remaining_ms"}"#;
+
+const JSON_CHANGE: &str = "\
+    Lines: {\"seq\",\"op\":\"put\",\"key\",\"value\",\"version\"?,\"created\"?,\"lease\"?}, \
+    {\"seq\",\"op\":\"del\",\"key\"}, or {\"seq\",\"op\":\"delrange\",\"key\",\"end\"}";
+
+const JSON_ENTRY: &str = "\
+    \"key\" and \"value\" contain escapes. \"key_text\" and \"text\" are the same data without \
+    escapes, if it is UTF-8. \"key_base64\" and \"base64\" contain the bytes in base64.";
 
 /// Command-line client for BeachDB.
 #[derive(Parser, Debug)]
@@ -73,36 +128,22 @@ pub struct Global {
 
 /// What to do.
 #[derive(Subcommand, Debug)]
-#[command(mut_subcommands(help::complete))]
 pub enum Command {
-    /// Store a value under a key
     #[command(visible_alias = "set")]
     Put(Put),
-    /// Print the value of a key, or all entries with a prefix
     Get(Get),
-    /// Print the values of several keys from one snapshot
     Mget(Mget),
-    /// Delete a key, or all keys with a prefix
     #[command(visible_aliases = ["delete", "rm"])]
     Del(Del),
-    /// Print the entries of a range or prefix from one snapshot
     Scan(Scan),
-    /// Print all keys, or those with a prefix, from one snapshot
     #[command(visible_alias = "ls")]
     Keys(Keys),
-    /// Apply the writes in a file atomically, with optional conditions
     Batch(Batch),
-    /// Compare keys, then read and write atomically, as a file says
     Txn(Txn),
-    /// Print the changes of a key, prefix, or range as they happen
     Watch(Watch),
-    /// Print the versions of a key, the newest first
     History(History),
-    /// Write the lines of a file in batches, with progress
     Load(Load),
-    /// Print all keys and values, or those with a prefix, as NDJSON
     Export(Export),
-    /// Write the keys and values that export has printed
     Import(Import),
     /// Store, load, and print rows with typed keys and JSON columns
     #[command(subcommand)]
@@ -110,33 +151,51 @@ pub enum Command {
     /// Grant, renew, and revoke leases, which delete their keys when they end
     #[command(subcommand)]
     Lease(Lease),
-    /// Wait for a lock, and hold it while a command runs
     Lock(Lock),
-    /// Campaign in an election, or show its leader
     Elect(Elect),
     /// Show which node replies, and how fast
+    #[command(after_help = Page::default()
+        .example("beachctl ping")
+        .json(r#"{"endpoint","server","node","cluster","us"}"#))]
     Ping,
     /// Show the state of each node
+    #[command(after_help = Page::default()
+        .note("Shows the node of each endpoint, and all other members of the cluster.")
+        .example("beachctl --endpoints 10.0.0.1:7400,10.0.0.2:7400 status")
+        .json(r#"{"nodes":[{"endpoint","node"?,"status"|"error"}]}"#)
+        .exit_1("some of the nodes did not reply"))]
     Status,
     /// Show storage engine statistics of each node
+    #[command(after_help = Page::default()
+        .note("Shows the storage engine of each endpoint's node: levels, compaction, \
+               amplification, cache, filters, and stalls. With --json, it prints all figures.")
+        .example("beachctl stats")
+        .json(r#"{"nodes":[{"endpoint","node"?,"stats"|"error"}]}"#)
+        .exit_1("some of the nodes did not reply"))]
     Stats,
-    /// Show the load of each user and connection, and refused clients
     Clients(Clients),
     /// Show slow requests and what delayed them
+    #[command(after_help = Page::default()
+        .note("Shows the slow requests of each endpoint's node.")
+        .example("beachctl slowlog")
+        .json(r#"{"nodes":[{"endpoint","node"?,"slow_log"|"error"}]}"#)
+        .exit_1("some of the nodes did not reply"))]
     Slowlog,
     /// Print or export the recent events of a node
     #[command(subcommand)]
     Trace(Trace),
-    /// Find problems that affect safety or performance
     Doctor(Doctor),
-    /// Watch the load and latency of all nodes
     Top(Top),
-    /// Watch the requests of all clients of a node
     Monitor(Monitor),
     /// Encode, decode, and explain protocol frames
     #[command(subcommand)]
     Frame(Frame),
     /// Print a shell completion script
+    #[command(after_help = Page::default()
+        .note("Needs no server. For zsh, save the script as _beachctl in a directory of $fpath.")
+        .example("beachctl completions bash > ~/.local/share/bash-completion/completions/beachctl")
+        .example("beachctl completions fish > ~/.config/fish/completions/beachctl.fish")
+        .json("The script, as without --json."))]
     Completions {
         /// The shell that runs the script
         shell: beachdb_terminal::pages::Shell,
@@ -153,23 +212,14 @@ pub enum Command {
     /// Require authentication, or stop requiring it
     #[command(subcommand)]
     Auth(Auth),
-    /// Transfer leadership to another voter
     TransferLeader(TransferLeader),
-    /// Compact a range of keys now, to reclaim disk space
     Compact(Compact),
-    /// Download all data, history, and users into one file
     Backup(Backup),
-    /// Copy a node's data to a new directory on its machine
     Checkpoint(Checkpoint),
-    /// Check every block of the nodes' files
     Verify(Verify),
-    /// Delete all keys in a range, as one operation
     DeleteRange(DeleteRange),
-    /// Show what fills the database: live data, history, prefixes, keys, and users
     Usage(Usage),
-    /// Create a cluster on nodes that wait with --join
     Init(Init),
-    /// Create a certificate authority, and certificates for nodes and clients
     Cert(Cert),
 }
 
@@ -193,8 +243,16 @@ impl Command {
     }
 }
 
-/// `clients`.
+/// Show the load of each user and connection, and refused clients
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Shows three tables for each endpoint's node: its users, its heaviest connections, and \
+           the refused clients by user and cause. The rates cover the last one to two seconds. \
+           Only an admin may run this command.")
+    .example("beachctl clients")
+    .example("beachctl clients --limit 1000")
+    .json(r#"{"nodes":[{"endpoint","clients":{"users","connections","refused"}|"error"}]}"#)
+    .exit_1("some of the nodes did not reply"))]
 pub struct Clients {
     /// Show at most this many connections of each node, the heaviest first; a node reports up to
     /// 1000
@@ -208,12 +266,19 @@ pub struct Clients {
 /// The commands of `clients`.
 #[derive(Subcommand, Debug)]
 pub enum ClientsCommand {
-    /// Close the connections from an address, or those of a user
     Kill(ClientsKill),
 }
 
-/// `clients kill`.
+/// Close the connections from an address, or those of a user
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Closes the connections on each endpoint's node. Their writes in flight may still be \
+           applied. A client can connect again at once: to keep a user out, first run beachctl \
+           user token NAME, or delete a user who has a certificate.")
+    .example("beachctl clients kill 10.0.0.9:50312")
+    .example("beachctl clients kill --of-user app")
+    .json(r#"{"nodes":[{"endpoint","closed"|"error"}]}"#)
+    .exit_1("no connection matches, or some of the nodes did not reply"))]
 pub struct ClientsKill {
     /// IP:PORT of one connection, or IP for all connections from that machine
     #[arg(required_unless_present = "of_user", conflicts_with = "of_user")]
@@ -227,23 +292,36 @@ pub struct ClientsKill {
 #[derive(Subcommand, Debug)]
 pub enum Trace {
     /// Print the recent events of the node that replies, or write them to a file
+    #[command(after_help = Page::default()
+        .note("The events include elections, stalls, and slow syncs.")
+        .example("beachctl trace dump")
+        .example("beachctl trace dump node.btrace")
+        .json(r#"Lines: {"number","at_ns","event",…,"node","unix_ns"}"#)
+        .json(r#"With FILE: {"node","events","file"}."#))]
     Dump {
         /// The file to write, in the format that trace show and trace export read
         file: Option<PathBuf>,
     },
     /// Print the events in files
+    #[command(after_help = Page::default()
+        .example("beachctl trace show node.btrace")
+        .json(r#"Lines: {"number","at_ns","event",…,"node","unix_ns"}"#))]
     Show {
         /// Files written by trace dump, or by a node: trace-NODE-N.btrace in its data directory
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
-    /// Combine the events of several nodes into one timeline, ordered by the clocks of their
-    /// machines
     Export(TraceExport),
 }
 
-/// `trace export`.
+/// Combine the events of several nodes into one timeline, ordered by the clocks of their
+/// machines
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .example("beachctl --endpoints 10.0.0.1:7400,10.0.0.2:7400 trace export --perfetto -o \
+              trace.json")
+    .json("The output is always JSON.")
+    .exit_1("some of the nodes did not reply (their events are missing)"))]
 pub struct TraceExport {
     /// Write JSON for ui.perfetto.dev and chrome://tracing; no other format is supported
     #[arg(long, required = true)]
@@ -256,8 +334,25 @@ pub struct TraceExport {
     pub output: Option<PathBuf>,
 }
 
-/// `put`.
+/// Store a value under a key
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("A write that succeeds is durable.")
+    .note("With --lease or --ttl, the key is deleted when its lease ends. A later put without \
+           these options makes the key permanent.")
+    .note(TEXT)
+    .note(CONDITIONS)
+    .note(EXACTLY_ONCE)
+    .note(EXPLAIN)
+    .example("beachctl put beach 'fine sand'")
+    .example(r"beachctl put 'a\x00b' --escapes --file photo.jpg")
+    .example(r"beachctl put path 'C:\temp'")
+    .example("beachctl put beach wet --if-exists")
+    .example("beachctl put visitor/7 anna --ttl 30s")
+    .example("beachctl put beach sand --explain")
+    .json(JSON_WRITTEN)
+    .json(r#"With --lease or --ttl, "lease" instead of "index"."#)
+    .exit_1("a condition does not hold, the lease has ended"))]
 pub struct Put {
     /// The key
     pub key: String,
@@ -321,8 +416,24 @@ impl KeyOrPrefix {
     }
 }
 
-/// `get`.
+/// Print the value of a key, or all entries with a prefix
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Without --file, a newline is printed after the value. On a terminal, binary values are \
+           printed with escapes.")
+    .note(SNAPSHOT)
+    .note(TEXT)
+    .note(EXPLAIN)
+    .example("beachctl get beach")
+    .example("beachctl get beach --with-seq")
+    .example("beachctl get --prefix user/")
+    .example("beachctl get beach --snapshot 42")
+    .json(r#"{"key","found","value"?,"seq"?,"applied"?}"#)
+    .json(r#"With --stale, also "applied_index" and "age_ms" (null if the age is unknown)."#)
+    .json("With --prefix, lines: {\"type\":\"entry\",\"key\",\"seq\",\"value\"}, then \
+           {\"type\":\"end\",\"count\",\"snapshot\",\"more\"}.")
+    .json(JSON_ENTRY)
+    .exit_1("the key does not exist, or no key has the prefix"))]
 pub struct Get {
     /// What to print.
     #[command(flatten)]
@@ -347,8 +458,20 @@ pub struct Get {
     pub file: Option<PathBuf>,
 }
 
-/// `del`.
+/// Delete a key, or all keys with a prefix
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("With --prefix, one operation deletes all keys with the prefix, and the number of keys \
+           is printed. An empty prefix is refused.")
+    .note(TEXT)
+    .note(CONDITIONS)
+    .note(EXACTLY_ONCE)
+    .note(EXPLAIN)
+    .example("beachctl del beach")
+    .example("beachctl del --prefix user/7/")
+    .json(JSON_WRITTEN)
+    .json(r#"With --prefix, also "deleted", the number of keys (null if it is unknown)."#)
+    .exit_1("a condition does not hold"))]
 pub struct Del {
     /// What to delete.
     #[command(flatten)]
@@ -364,8 +487,15 @@ pub struct Del {
     pub conditions: Conditions,
 }
 
-/// `mget`.
+/// Print the values of several keys from one snapshot
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note(TEXT)
+    .note(EXPLAIN)
+    .example("beachctl mget user/7/name user/7/mail")
+    .json(r#"Lines: {"key","found","value"?,"seq"?}, then {"type":"end","count","snapshot"}"#)
+    .json(JSON_ENTRY)
+    .exit_1("one of the keys does not exist"))]
 pub struct Mget {
     /// The keys
     #[arg(required = true, value_name = "KEY")]
@@ -381,8 +511,16 @@ pub struct Mget {
     pub backslashes: Backslashes,
 }
 
-/// `delete-range`.
+/// Delete all keys in a range, as one operation
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("An empty START needs --open-start, and an empty END needs --open-end. So an unset \
+           variable of a script deletes nothing.")
+    .note(TEXT)
+    .note(EXACTLY_ONCE)
+    .note(EXPLAIN)
+    .example("beachctl delete-range log/2025 log/2026")
+    .json(JSON_WRITTEN))]
 pub struct DeleteRange {
     /// The first key of the range
     pub start: String,
@@ -399,8 +537,22 @@ pub struct DeleteRange {
     pub open: OpenRange,
 }
 
-/// `scan`.
+/// Print the entries of a range or prefix from one snapshot
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Each line is KEY<TAB>VALUE, with escapes. START is the smaller key, even with \
+           --reverse.")
+    .note(SNAPSHOT)
+    .note(TEXT)
+    .note(EXPLAIN)
+    .note("The explanation covers the last page of the scan.")
+    .example("beachctl scan --prefix user/ --limit 10")
+    .example("beachctl scan a m --keys-only")
+    .example("beachctl scan --reverse --limit 1")
+    .example("beachctl scan --prefix user/ --snapshot 42")
+    .json("Lines: {\"type\":\"entry\",\"key\",\"seq\",\"value\"?}, then \
+           {\"type\":\"end\",\"count\",\"snapshot\",\"more\"}")
+    .json(JSON_ENTRY))]
 pub struct Scan {
     /// The first key of the range [default: the first key in the database]
     #[arg(conflicts_with = "prefix")]
@@ -418,8 +570,16 @@ pub struct Scan {
     pub listing: Listing,
 }
 
-/// `keys`.
+/// Print all keys, or those with a prefix, from one snapshot
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note(TEXT)
+    .note(EXPLAIN)
+    .note("The explanation covers the last page of the scan.")
+    .example("beachctl keys user/")
+    .example("beachctl keys user/ --count")
+    .json(r#"Lines: {"type":"entry","key","seq"}, then {"type":"end","count","snapshot","more"}"#)
+    .json(JSON_ENTRY))]
 pub struct Keys {
     /// Print only keys that begin with PREFIX, without wildcards [default: all
     /// keys]
@@ -458,8 +618,24 @@ pub struct Listing {
     pub backslashes: Backslashes,
 }
 
-/// `batch`.
+/// Apply the writes in a file atomically, with optional conditions
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Lines of the file:
+  put KEY VALUE
+  del KEY
+  delrange START END
+  if KEY absent, if KEY exists, if KEY seq SEQ
+  # a comment")
+    .note("The writes are applied only if every condition holds. SEQ is the number that get \
+           --with-seq prints. Words may be 'in single quotes' or \"quoted with \\xNN\".")
+    .note(WORDS)
+    .note(EXACTLY_ONCE)
+    .note(EXPLAIN)
+    .example("beachctl batch changes.txt")
+    .example("beachctl --exactly-once --timeout 30s batch changes.txt")
+    .json(JSON_WRITTEN)
+    .exit_1("a condition does not hold"))]
 pub struct Batch {
     /// The file with one write or condition on each line; - is stdin
     pub file: PathBuf,
@@ -474,8 +650,49 @@ pub struct Batch {
     pub encoded: Encoded,
 }
 
-/// `txn`.
+/// Compare keys, then read and write atomically, as a file says
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Statements of the file, each on its own line or separated by ;
+  if KEY = VALUE             also != < >
+  if KEY exists              or absent
+  if KEY seq = SEQ           SEQ is what get --with-seq prints
+  if KEY version > N         1 for a new key, 1 more for each put in a transaction
+  if KEY created = SEQ       the put that set version 1 has this SEQ
+  if KEY lease = ID          0 for a key without a lease
+  then                       may be omitted
+  put KEY VALUE              also with: lease ID
+  update KEY                 with: value VALUE, lease ID; keeps what is left out
+  del KEY, del-each PREFIX*
+  get KEY, scan PREFIX*      also with: limit N, keys-only, count, snapshot SEQ
+  else                       begins the operations to execute if a condition does not hold
+  begin ... end              a nested transaction, as one operation
+  if-each PREFIX* ...        a condition for each key of a range
+  # a comment")
+    .note("All conditions see the data before the transaction. If all of them hold, the \
+           operations before else are executed, and otherwise those after it. A range is PREFIX* \
+           or START END. A transaction cannot put a key twice, or put and delete it. A value \
+           condition on a missing key does not hold. Words may be 'in single quotes' or \"quoted \
+           with \\xNN\".")
+    .note("The output has a line for each executed operation, as in the text protocol. The last \
+           line is END then or END else. After END else, the exit code is 1 if the transaction \
+           has no else, or if --check is given.")
+    .note("A transaction on the command line:
+  echo 'if tide = high; put tide low; else; get tide' | beachctl txn -")
+    .note(WORDS)
+    .note(EXACTLY_ONCE)
+    .note(EXPLAIN)
+    .example("beachctl txn change.txt")
+    .example("beachctl txn change.txt --json")
+    .example("beachctl txn change.txt --check")
+    .json("{\"succeeded\",\"seq\",\"ops\":[…]}, where succeeded is false if the operations after \
+           else were executed")
+    .json("Operations: {\"op\":\"put\"}, {\"op\":\"del\",\"count\"}, {\"op\":\"read\",\
+           \"entries\":[{\"key\",\"value\"?,\"seq\",\"version\",\"created\",\"lease\"?}],\
+           \"more\",\"total\"?}, {\"op\":\"txn\",\"succeeded\",\"ops\"}")
+    .json(JSON_ENTRY)
+    .exit_1("the file is not a transaction, or a condition fails, and either --check is given or \
+             there is no else"))]
 pub struct Txn {
     /// The file with the statements of the transaction; - is stdin
     pub file: PathBuf,
@@ -493,8 +710,29 @@ pub struct Txn {
     pub encoded: Encoded,
 }
 
-/// `watch`.
+/// Print the changes of a key, prefix, or range as they happen
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Prints a line for each change until Ctrl-C:
+  SEQ<TAB>put<TAB>KEY<TAB>VALUE, and <TAB>lease=ID if the key has a lease
+  SEQ<TAB>del<TAB>KEY
+  SEQ<TAB>delrange<TAB>START<TAB>END")
+    .note("Each change is printed once, in order, even if nodes restart or another node takes \
+           over. All changes of a transaction have the same SEQ.")
+    .note("To continue after an interruption, use --from with the last SEQ. The changes with this \
+           number are printed again, because some of them may be missing. After --count, the last \
+           line on standard error has the number to use.")
+    .note("To copy data and keep the copy current, run scan --json, and then watch --from with \
+           the snapshot of its last line plus 1.")
+    .note("If the history no longer reaches back to --from, the exit code is 1, and the message \
+           has the first number that is left.")
+    .note(TEXT)
+    .example("beachctl watch tide")
+    .example("beachctl watch --prefix job/ --from 42")
+    .example("beachctl watch log/2025 log/2026 --json")
+    .json(JSON_CHANGE)
+    .json(JSON_ENTRY)
+    .exit_1("changes are no longer in the history"))]
 pub struct Watch {
     /// The key, or the first key of a range
     #[arg(value_name = "KEY|START", required_unless_present = "prefix", conflicts_with = "prefix")]
@@ -521,9 +759,25 @@ pub struct Watch {
     pub backslashes: Backslashes,
 }
 
-/// `history`.
+/// Print the versions of a key, the newest first
 #[derive(ClapArgs, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(after_help = Page::default()
+    .note("The lines are those of beachctl watch. The last one may be older than the history: it \
+           is what the key had when the history started. To read all keys as of one of the \
+           others, use --snapshot SEQ with get or scan.")
+    .note("The history starts when it is first used, and has the changes of a limited time \
+           (beachd --history).")
+    .note("A change was applied at or before its time. For recent changes, the difference is at \
+           most about a second. To undo a change, use its sequence number minus 1.")
+    .note(TEXT)
+    .example("beachctl history tide")
+    .example("beachctl history tide --limit 3")
+    .example("beachctl history tide --times")
+    .json(JSON_CHANGE)
+    .json(r#"Each line also has "time", which is null if it is unknown."#)
+    .json(JSON_ENTRY)
+    .exit_1("the history has no version of the key"))]
 pub struct History {
     /// Begin each line with the time of its change, in UTC
     #[arg(long)]
@@ -549,6 +803,11 @@ pub struct History {
 #[derive(Subcommand, Debug)]
 pub enum HistoryAction {
     /// Drop the history before a sequence number, to reclaim disk space
+    #[command(after_help = Page::default()
+        .note("Afterwards, no node reads snapshots before SEQ, and a watch from an earlier number \
+               fails. Compactions then reclaim the space.")
+        .example("beachctl history trim 42")
+        .json(r#"{"history_floor","index"}"#))]
     Trim {
         /// The first sequence number to keep, or a time such as '1h ago'
         #[arg(value_parser = parse_past_moment)]
@@ -560,12 +819,27 @@ pub enum HistoryAction {
 #[derive(Subcommand, Debug)]
 pub enum Lease {
     /// Begin a lease, and print its id
+    #[command(after_help = Page::default()
+        .note("The lease ends after its TTL, unless it is renewed. All keys that were put with \
+               --lease ID are then deleted at once. A lease never ends early, but a change of \
+               leaders can prolong it.")
+        .note("The shortest TTL is one and a half election timeouts, rounded up to seconds. A \
+               shorter one is raised.")
+        .example("beachctl lease grant 30s")
+        .json(JSON_LEASE))]
     Grant {
         /// The time to live, such as 30s; a number without a unit is seconds
         #[arg(value_parser = parse_ttl)]
         ttl: Duration,
     },
     /// Give a lease its whole time to live again
+    #[command(after_help = Page::default()
+        .note("With --keep-alive, the lease is renewed after each third of its TTL, on any node \
+               that replies. After Ctrl-C, the lease remains until its TTL has passed.")
+        .example("beachctl lease renew 7")
+        .example("beachctl lease renew 7 --keep-alive")
+        .json(JSON_LEASE)
+        .exit_1(NO_LEASE))]
     Renew {
         /// The id of the lease
         #[arg(value_parser = parse_lease)]
@@ -575,15 +849,31 @@ pub enum Lease {
         keep_alive: bool,
     },
     /// End a lease, and delete its keys
+    #[command(after_help = Page::default()
+        .note("All keys of the lease are deleted under one sequence number.")
+        .example("beachctl lease revoke 7")
+        .json(r#"{"lease","revoked"}"#)
+        .exit_1(NO_LEASE))]
     Revoke {
         /// The id of the lease
         #[arg(value_parser = parse_lease)]
         id: LeaseId,
     },
     /// List the leases, with their remaining time
+    #[command(after_help = Page::default()
+        .note("A user who is not an admin does not see the leases of other users.")
+        .example("beachctl lease list")
+        .json("A line for each lease:")
+        .json(JSON_LEASE))]
     List,
     /// Print the remaining time and the keys of a lease
     #[command(visible_aliases = ["get", "timetolive"])]
+    #[command(after_help = Page::default()
+        .note("The first line describes the lease, and each further line is one of its keys.")
+        .example("beachctl lease show 7")
+        .json(r#"{"lease","ttl_ms","remaining_ms","keys":[{"key"}]}"#)
+        .json(JSON_ENTRY)
+        .exit_1(NO_LEASE))]
     Show {
         /// The id of the lease
         #[arg(value_parser = parse_lease)]
@@ -594,8 +884,21 @@ pub enum Lease {
     },
 }
 
-/// `lock`.
+/// Wait for a lock, and hold it while a command runs
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Contenders get the lock in the order of their arrival. Each one has a lease, and a key \
+           that begins with NAME/. Without COMMAND, beachctl prints the fencing number when it \
+           has the lock, and holds the lock until Ctrl-C.")
+    .note(LOCKED_COMMAND)
+    .note(LOST_LOCK)
+    .note(FENCE)
+    .example("beachctl lock locks/backup -- ./backup.sh")
+    .example("beachctl lock locks/backup --wait 0s -- ./backup.sh")
+    .example("beachctl lock locks/backup --ttl 1m")
+    .json(r#"Without COMMAND: {"fence","lease","key"}"#)
+    .json("The code of a lost lock is LOCK_LOST.")
+    .exit_1("another client has the lock after --wait"))]
 pub struct Lock {
     /// The name of the lock
     pub name: String,
@@ -607,8 +910,24 @@ pub struct Lock {
     pub holding: Holding,
 }
 
-/// `elect`.
+/// Campaign in an election, or show its leader
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("An election is a lock whose holder publishes VALUE. Candidates lead in the order of \
+           their arrival. Without COMMAND, beachctl prints the fencing number when it leads, and \
+           resigns at Ctrl-C.")
+    .note("--leader and --listen print FENCE<TAB>VALUE for a leader, or the word none if there is \
+           no leader.")
+    .note(LOCKED_COMMAND)
+    .note(LOST_LOCK)
+    .note(FENCE)
+    .example("beachctl elect scheduler 10.0.0.7:80 -- ./scheduler")
+    .example("beachctl elect scheduler --leader")
+    .example("beachctl elect scheduler --listen")
+    .json(r#"A candidate without COMMAND: {"fence","lease","key"}"#)
+    .json(r#"With --leader or --listen, lines: {"leader","fence"?,"lease"?,"key"?,"value"?}"#)
+    .json(JSON_ENTRY)
+    .exit_1("there is no leader, another client leads after --wait"))]
 pub struct Elect {
     /// The name of the election
     pub name: String,
@@ -661,8 +980,31 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
     Some(parse_seconds(text)?).filter(is_allowed).ok_or_else(too_long)
 }
 
-/// `load`.
+/// Write the lines of a file in batches, with progress
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Each line is KEY<TAB>VALUE. Line endings, a byte-order mark, and blank lines are \
+           ignored. To load the output of scan, use --escapes.")
+    .note("The whole input is checked first, so a long pipe is copied to TMPDIR. If a line is \
+           invalid or ambiguous, nothing is written, and the error names the flag that resolves \
+           it. Ambiguous input includes a header, a repeated key, quotes, and a third column.")
+    .note("Lines are sent in order, in batches, with several batches in flight. Each batch is \
+           atomic. After a failure, load reports which lines are durable, which lines have an \
+           unknown outcome, and which value of --resume-from continues the load. It is safe to \
+           load lines again: the same writes are applied in the same order.")
+    .note("With --exactly-once, a batch is sent again if its reply is lost, but it is applied \
+           only once. Only one batch is in flight at a time, so that a retry cannot overtake \
+           another batch. To compensate for this, use larger batches (--batch-lines). The session \
+           requires one additional commit.")
+    .note("The acknowledgement log receives one line for each batch, in order, when its reply \
+           arrives:
+  FIRST_LINE<TAB>LAST_LINE<TAB>FIRST_SEQ<TAB>LAST_SEQ")
+    .note("If the exit code is 3, only the lines that load reports as acknowledged were written.")
+    .example("beachctl load --tsv data.tsv")
+    .example("beachctl load --tsv --skip-header --quoted -")
+    .json("{\"lines\",\"batches\",\"first_seq\",\"last_seq\",\"seconds\",\
+           \"acknowledged_through\",\"resume_from\"}")
+    .exit_1("a line of the file is invalid"))]
 pub struct Load {
     /// The file to load; - is stdin
     pub file: PathBuf,
@@ -695,8 +1037,25 @@ pub struct Load {
     pub sending: Sending,
 }
 
-/// `export`.
+/// Print all keys and values, or those with a prefix, as NDJSON
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Prints one line of JSON for each key, from one snapshot in each region. beachctl \
+           import reads these lines. They have no versions, history, or users, and only the ids \
+           of leases; beachctl backup saves those. The number of keys and the snapshot are \
+           printed to stderr.")
+    .note(SNAPSHOT)
+    .note("To recover deleted keys, find the SEQ of the deletion with beachctl history KEY, and \
+           subtract 1:
+  beachctl export user/ --snapshot 42 --skip-leased | beachctl import --if-absent -")
+    .example("beachctl export user/ > users.ndjson")
+    .example("beachctl export user/ --snapshot 42 > deleted.ndjson")
+    .json("The output is always JSON. Lines: {\"key\"|\"key_base64\",\"value\"|\"value_base64\",\
+           \"lease\"?}")
+    .json("\"key\" and \"value\" are the data without escapes. Data that is not UTF-8 is in \
+           base64.")
+    .json(r#"With --stale and without --skip-leased, "lease" is "unknown" in every line."#)
+    .exit_1("the snapshot is not in the history"))]
 pub struct Export {
     /// Leave out the keys that had a lease, such as those of locks
     #[arg(long)]
@@ -717,8 +1076,26 @@ pub struct Export {
     pub backslashes: Backslashes,
 }
 
-/// `import`.
+/// Write the keys and values that export has printed
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Each line is {\"key\":…,\"value\":…}, as beachctl export prints it. For data that is \
+           not UTF-8, use key_base64 or value_base64. Line endings, a byte-order mark, and blank \
+           lines are ignored. The whole input is checked first, so a long pipe is copied to \
+           TMPDIR.")
+    .note("Imported keys have no lease, so they never expire. Keys that had one need \
+           --skip-leased or --drop-leases. All keys get new sequence numbers.")
+    .note("A line replaces the value of an existing key. With --if-absent, the line is skipped \
+           instead. This option needs read access, too, and sends one batch at a time.")
+    .note("Lines are sent in batches, as by beachctl load, so an import is not atomic. After a \
+           failure, import reports which lines are durable, and which value of --resume-from \
+           continues the import.")
+    .example("beachctl import users.ndjson")
+    .example("beachctl import --if-absent deleted.ndjson")
+    .json("{\"lines\",\"skipped\",\"batches\",\"first_seq\",\"last_seq\",\"seconds\",\
+           \"acknowledged_through\",\"resume_from\"}")
+    .json(r#""lines" includes the skipped lines."#)
+    .exit_1("a line of the file is invalid"))]
 pub struct Import {
     /// Leave out the keys that had a lease, such as those of locks
     #[arg(long)]
@@ -743,18 +1120,22 @@ pub struct Import {
 #[derive(Subcommand, Debug)]
 pub enum Member {
     /// List the members, as known to the leader
+    #[command(after_help = Page::default()
+        .note("A planned member was added by a restore or through etcd's API, and has not joined \
+               yet.")
+        .example("beachctl member list")
+        .json(r#"{"node","leader","term","index","committed","members":[…]}"#))]
     List,
-    /// Add a node that was started with --join, as a learner: it receives the data but does not
-    /// vote
     Add(MemberAdd),
-    /// Make a learner a voter, after it has caught up
     Promote(Promote),
-    /// Remove a node from the cluster, even if it is the leader or only planned
     Remove(Remove),
-    /// Replace a member that lost its disk: remove it, add it, wait until it has caught up, and
-    /// promote it
     Replace(Replace),
     /// Change the address at which the other members reach a member
+    #[command(after_help = Page::default()
+        .note("At each start, a member publishes the address from its own settings. Change the \
+               address there too, or the next start undoes this command.")
+        .example("beachctl member update 3=10.0.0.13:7401")
+        .json(r#"{"node","index"}"#))]
     Update {
         /// The number of the member, and the new address of its peer port
         #[arg(value_name = "N=HOST:PORT", value_parser = parse_node_at)]
@@ -762,16 +1143,24 @@ pub enum Member {
     },
 }
 
-/// `member add`.
+/// Add a node that was started with --join, as a learner: it receives the data but does not
+/// vote
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("To make the new learner a voter, run beachctl member promote.")
+    .example("beachctl member add 4=10.0.0.4:7401")
+    .json(r#"{"node","index"}"#))]
 pub struct MemberAdd {
     /// A node number that no member uses, and the address of the node's peer port
     #[arg(value_name = "N=HOST:PORT", value_parser = parse_node_at)]
     pub member: NodeAt,
 }
 
-/// `member promote`.
+/// Make a learner a voter, after it has caught up
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .example("beachctl member promote 4")
+    .json(r#"{"node","index"}"#))]
 pub struct Promote {
     /// The node number of the learner
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -781,16 +1170,25 @@ pub struct Promote {
     pub wait: Wait,
 }
 
-/// `member remove`.
+/// Remove a node from the cluster, even if it is the leader or only planned
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .example("beachctl member remove 4")
+    .json(r#"{"node","index"}"#))]
 pub struct Remove {
     /// The node number of the member
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub node: u64,
 }
 
-/// `member replace`.
+/// Replace a member that lost its disk: remove it, add it, wait until it has caught up, and
+/// promote it
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("First start the node on its new, empty disk with --join. If the command is \
+           interrupted, run it again: it continues where it stopped.")
+    .example("beachctl member replace 3")
+    .json(r#"{"node","index","replaced"}"#))]
 pub struct Replace {
     /// The node number of the member
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -806,22 +1204,35 @@ pub struct Replace {
 /// `user`.
 #[derive(Subcommand, Debug)]
 pub enum User {
-    /// Add a user, and print the new token once; a user with --certificate has no token
     Add(UserAdd),
     /// List the users and their access rights, as known to the queried node
+    #[command(after_help = Page::default()
+        .example("beachctl user list")
+        .json(r#"{"required","users":[{"name","admin","token","certificate","grants":[…]}]}"#))]
     List,
     /// Delete a user; existing connections of the user lose all access
+    #[command(after_help = Page::default()
+        .example("beachctl user delete app")
+        .json(r#"{"user","index"}"#))]
     Delete(UserName),
-    /// Grant read and write access to a prefix, replacing any earlier grant on this prefix
     Grant(UserGrant),
-    /// Revoke the grant on a prefix
     Revoke(UserRevoke),
     /// Replace the token of a user, and print the new one once; the old token is no longer valid
+    #[command(after_help = Page::default()
+        .note("Do not redirect the output to the file of --token-file: the shell empties that \
+               file before beachctl reads it.")
+        .example("beachctl user token app > app-new.token")
+        .json(r#"{"user","index","token"}"#))]
     Token(UserName),
 }
 
-/// `user add`.
+/// Add a user, and print the new token once; a user with --certificate has no token
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .example("beachctl user add root --admin > root.token")
+    .example("beachctl user add app --write app/ --read app/ --read shared/ > app.token")
+    .example("beachctl user add backup --backup --certificate backup")
+    .json(r#"{"user","index","token"?}"#))]
 pub struct UserAdd {
     /// Grant the right to download backups, which includes read access to all keys
     #[arg(long)]
@@ -856,8 +1267,11 @@ pub struct UserName {
     pub name: String,
 }
 
-/// `user grant`.
+/// Grant read and write access to a prefix, replacing any earlier grant on this prefix
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .example("beachctl user grant app shared/ --read")
+    .json(r#"{"user","index"}"#))]
 pub struct UserGrant {
     /// The user name
     pub name: String,
@@ -877,8 +1291,12 @@ pub struct UserGrant {
     pub all_keys: bool,
 }
 
-/// `user revoke`.
+/// Revoke the grant on a prefix
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .example("beachctl user revoke app shared/")
+    .json(r#"{"user","index"}"#)
+    .exit_1("the user has no grant on this prefix"))]
 pub struct UserRevoke {
     /// The user name
     pub name: String,
@@ -893,15 +1311,28 @@ pub struct UserRevoke {
 #[derive(Subcommand, Debug)]
 pub enum Auth {
     /// Require authentication. Only an authenticated admin can enable it, which prevents a lockout
+    #[command(after_help = Page::default()
+        .example("beachctl --user root --token-file root.token auth enable")
+        .json(r#"{"required","index"}"#))]
     Enable,
     /// Stop requiring authentication
+    #[command(after_help = Page::default()
+        .example("beachctl --user root --token-file root.token auth disable")
+        .json(r#"{"required","index"}"#))]
     Disable,
     /// Show whether authentication is required
+    #[command(after_help = Page::default()
+        .example("beachctl auth status")
+        .json(r#"{"required","required_here"}"#))]
     Status,
 }
 
-/// `transfer-leader`.
+/// Transfer leadership to another voter
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .example("beachctl transfer-leader")
+    .example("beachctl transfer-leader 2")
+    .json(r#"{"leader"}"#))]
 pub struct TransferLeader {
     /// The node number of the new leader [default: the voter with the most complete log; if it does
     /// not take over, the next one]
@@ -909,8 +1340,23 @@ pub struct TransferLeader {
     pub node: Option<u64>,
 }
 
-/// `backup`.
+/// Download all data, history, and users into one file
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("The file has the keys, their history, the leases, and the users. It is not encrypted. \
+           Any node can send it to an admin, or to a user with --backup. Each region is \
+           consistent, and has every write that was acknowledged before the command began. With \
+           --stale, recent writes may be missing.")
+    .note("The file gets its name only when it is complete and durable. With -, the backup is \
+           written to stdout, and the result to stderr. A script should then use set -o pipefail:
+  beachctl backup - | ssh vault 'cat > monday.backup'")
+    .note("To check the file, run beachd verify FILE. To restore it, run beachd restore --from \
+           FILE. Both refuse a backup that was interrupted.")
+    .example("beachctl backup monday.backup")
+    .example("beachctl --endpoints 10.0.0.2:7400 backup rescue.backup --stale --rate off")
+    .json("{\"file\",\"bytes\",\"seconds\",\"regions\":[{\"region\",\"endpoint\",\"last_seq\",\
+           \"bytes\",\"cluster_uid\"}]}")
+    .exit_1("FILE exists, the reader of stdout has ended"))]
 pub struct Backup {
     /// The file to create on this machine; it must not exist. - is stdout
     pub file: PathBuf,
@@ -932,8 +1378,15 @@ fn parse_rate(text: &str) -> Result<u64, String> {
     rate.filter(|rate| *rate >= 1 << 10).ok_or_else(|| "expected at least 1KiB, or off".to_owned())
 }
 
-/// `checkpoint`.
+/// Copy a node's data to a new directory on its machine
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("The directory is created on the machine of the connected node. Use --endpoints to \
+           choose the node. To restore the checkpoint, run beachd restore --from /backup/monday \
+           --cluster-id NEW.")
+    .note("For a copy on another machine, use beachctl backup.")
+    .example("beachctl checkpoint /backup/monday")
+    .json(r#"{"dir","node","index","last_seq","bytes"}"#))]
 pub struct Checkpoint {
     /// The directory to create on the node's machine: absolute, or relative to the data directory.
     /// It must not exist
@@ -947,8 +1400,16 @@ pub struct Checkpoint {
     pub wait: Duration,
 }
 
-/// `verify`.
+/// Check every block of the nodes' files
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Checks the node at each of the --endpoints, one after the other, and prints one line \
+           for each.")
+    .example("beachctl verify")
+    .example("beachctl verify --rate 64MiB")
+    .json("{\"node\",\"done\",\"rate\",\"ms\",\"bytes\",\"total_bytes\",\"tables\",\"replaced\",\
+           \"manifests\",\"segments\",\"damaged\",\"faults\"}")
+    .exit_1("a file is damaged or cannot be read"))]
 pub struct Verify {
     /// Maximum read rate, in bytes per second [default: unlimited]
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
@@ -958,8 +1419,20 @@ pub struct Verify {
     pub no_wait: bool,
 }
 
-/// `compact`.
+/// Compact a range of keys now, to reclaim disk space
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Without --all-nodes, it rewrites the tables of the connected node only. Use \
+           --endpoints to choose the node.")
+    .note("A compaction keeps the history. To free that space too, run beachctl history trim \
+           first.")
+    .example("beachctl compact")
+    .example("beachctl compact log/2025 log/2026")
+    .example("beachctl compact --all-nodes")
+    .json(r#"{"done","compaction_state","table_bytes","ms"}"#)
+    .json("With --all-nodes, each member has a line, which also has \"endpoint\" and \
+           \"freed_bytes\".")
+    .exit_1("the compaction failed, or waits for disk space"))]
 pub struct Compact {
     /// Compact all members in turn, and report the freed space
     #[arg(long, conflicts_with = "no_wait")]
@@ -979,8 +1452,17 @@ pub struct Compact {
     pub backslashes: Backslashes,
 }
 
-/// `doctor`.
+/// Find problems that affect safety or performance
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Queries every node and reports problems that affect safety or performance, the most \
+           urgent one first. Each finding includes the evidence and a remedy.")
+    .example("beachctl doctor")
+    .example("beachctl doctor --save cluster.json")
+    .example("beachctl doctor --from cluster.json")
+    .json(r#"{"healthy","nodes":[…],"findings":[{"rule","level","nodes","what","seen","do"}]}"#)
+    .json("The level is now, soon, or note.")
+    .exit_1("a problem needs attention now"))]
 pub struct Doctor {
     /// How long to observe the nodes
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
@@ -993,8 +1475,16 @@ pub struct Doctor {
     pub from: Option<PathBuf>,
 }
 
-/// `top`.
+/// Watch the load and latency of all nodes
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Shows lag, requests by kind, stalls, and the time spent in each stage during the last \
+           interval. Press q to quit.")
+    .example("beachctl top")
+    .example("beachctl top --once")
+    .json("A line for each interval:")
+    .json("{\"seconds\",\"nodes\":[{\"node\",\"role\",\"lag\",\"queue\",\"stalled_ms\",\
+           \"requests\":[…],\"stages\":{…}}]}"))]
 pub struct Top {
     /// Time between two updates
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
@@ -1004,8 +1494,16 @@ pub struct Top {
     pub once: bool,
 }
 
-/// `monitor`.
+/// Watch the requests of all clients of a node
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Shows the requests of the first endpoint's node as they complete. It never slows the \
+           node down: if beachctl cannot keep up, some requests are missing from the output.")
+    .example("beachctl monitor --slower 10ms --keys")
+    .example("beachctl monitor --sample 100")
+    .json(r#"Lines: {"request","outcome","us","bytes","connection","client","user","key"?}"#)
+    .json("{\"dropped\"} is the number of requests that are missing. \"key_text\" and \
+           \"key_base64\" are other forms of \"key\"."))]
 pub struct Monitor {
     /// Show only these requests: get,put,delete,write,scan,multi_get,…
     #[arg(long, value_delimiter = ',', value_name = "NAME,…", value_parser = parse_opcode)]
@@ -1058,16 +1556,25 @@ fn parse_outcome(name: &str) -> Result<Outcome, String> {
 /// `frame`.
 #[derive(Subcommand, Debug)]
 pub enum Frame {
-    /// Print the frame of a request: hello, or a command of the text protocol, such as put K V
     Encode(FrameEncode),
     /// Print each frame as a line of JSON
+    #[command(after_help = Page::default()
+        .note("Needs no server.")
+        .example("beachctl frame decode 0000001801020000000000000000000200000000 91471fb5")
+        .json("Lines: {\"length\",\"version\",\"opcode\",\"no_crc\",\"request_id\",\
+               \"deadline_ms\"|\"status\",\"request\"|\"reply\"}")
+        .json(r#"A frame between nodes: {"length","version","opcode","term"?,"peer"}."#))]
     Decode(FrameInput),
-    /// Explain each frame, field by field
     Explain(FrameExplain),
 }
 
-/// `frame encode`.
+/// Print the frame of a request: hello, or a command of the text protocol, such as put K V
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Needs no server.")
+    .example("beachctl frame encode get beach")
+    .example("beachctl frame encode --raw get beach | nc -w 1 HOST 7400 | xxd")
+    .json(r#"{"hex","length"}"#))]
 pub struct FrameEncode {
     /// The request id
     #[arg(long, default_value_t = 1)]
@@ -1100,8 +1607,13 @@ pub struct FrameInput {
     pub batch: bool,
 }
 
-/// `frame explain`.
+/// Explain each frame, field by field
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("Needs no server.")
+    .example("beachctl frame explain 0000001801020000000000000000000200000000 91471fb5")
+    .example("beachctl frame encode get beach | beachctl frame explain")
+    .json("See beachctl frame decode."))]
 pub struct FrameExplain {
     /// The frames.
     #[command(flatten)]
@@ -1111,8 +1623,22 @@ pub struct FrameExplain {
     pub full: bool,
 }
 
-/// `usage`.
+/// Show what fills the database: live data, history, prefixes, keys, and users
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("One replica of each region measures all stored versions of the keys. The sizes are \
+           those of keys and values before compression. A listed prefix ends with / or :, and is \
+           at most three levels below PREFIX.")
+    .note("The written bytes are those of all write requests since each node's start, for any \
+           key.")
+    .note("You need read access to all keys with PREFIX. Only an admin sees what other users have \
+           written.")
+    .example("beachctl usage")
+    .example("beachctl usage user/ --limit 3")
+    .json("{SIZES,\"log_bytes\",\"prefixes\",\"largest_keys\",\"rewritten_keys\",\
+           \"users\":[{\"user\",\"written_bytes\"}]}")
+    .json("The three lists have {\"key\",SIZES}. SIZES is \"live_bytes\",\"history_bytes\",\
+           \"garbage_bytes\",\"versions\",\"keys\"."))]
 pub struct Usage {
     /// Measure only keys that begin with PREFIX [default: all keys]
     pub prefix: Option<String>,
@@ -1124,8 +1650,17 @@ pub struct Usage {
     pub backslashes: Backslashes,
 }
 
-/// `init`.
+/// Create a cluster on nodes that wait with --join
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("All members must run with --join on empty directories. The command uses their peer \
+           ports, so with TLS it needs the certificate of a node. It is safe to repeat.")
+    .note("If all nodes have --tls-client-ca, the admin logs in with a certificate for its name. \
+           Otherwise stdout shows its token once.")
+    .example("beachctl init 1=10.0.0.1:7401 2=10.0.0.2:7401 3=10.0.0.3:7401")
+    .json(r#"{"user","token"}, if there is a token"#)
+    .json(r#"{"uid","members","founded"}"#)
+    .exit_1("a node cannot be a member"))]
 pub struct Init {
     /// The number and the peer port of each member
     #[arg(required = true, value_name = "N=HOST:PEERPORT", value_delimiter = ',', value_parser = parse_node_at)]
@@ -1138,8 +1673,15 @@ pub struct Init {
     pub wait: Duration,
 }
 
-/// `cert`.
+/// Create a certificate authority, and certificates for nodes and clients
 #[derive(ClapArgs, Debug)]
+#[command(after_help = Page::default()
+    .note("The command needs no server. It writes NAME.pem and NAME.key for the CA (ca), for each \
+           node, and for each client. It keeps existing files. Do not copy ca.key to a node, \
+           because it can sign any certificate.")
+    .example("beachctl cert certs 10.0.0.1 10.0.0.2 10.0.0.3")
+    .example("beachctl cert certs --client app")
+    .json(r#"{"certificate","key","created"} for each one"#))]
 pub struct Cert {
     /// Directory for all files; created if it does not exist
     #[arg(value_parser = beachdb_env::os::path_parser())]

@@ -1,5 +1,6 @@
 //! The command line of `region`.
 
+use super::help::Page;
 use super::options::{Wait, parse_address};
 use clap::{Args, Subcommand, value_parser};
 
@@ -7,21 +8,55 @@ use clap::{Args, Subcommand, value_parser};
 #[derive(Subcommand, Debug)]
 pub enum Region {
     /// List the regions with their keys, members, sizes, and load
+    #[command(after_help = Page::default()
+        .note("A region has the keys from FROM up to but excluding TO. SIZE is that of the \
+               leader's tables and memtables. The command counts the writes for one second.")
+        .note("A scan reads one region after the other. Each region's part is a consistent \
+               snapshot, but the whole scan is not.")
+        .example("beachctl region list")
+        .json("One line per region:")
+        .json("{\"region\",\"start\",\"end\",\"epoch\",\"addresses\",\"leader\",\"members\",\
+               \"missing\",\"bytes\",\"writes_per_s\"}")
+        .exit_1("a region has no leader, or a member lacks its replica"))]
     List,
-    /// Give the keys from KEY on to a new region, on the same nodes
     Split(Split),
     /// Give a node a replica of a region, as one more voter
+    #[command(after_help = Page::default()
+        .note("Use it to grow a region after a restore or a recovery. If the command is \
+               interrupted, run it again.")
+        .example("beachctl region add 2 --to 4")
+        .json(r#"{"region","to"}"#)
+        .exit_1("the node was refused"))]
     Add(Add),
-    /// Move a region's replica from one node to another
     Move(Move),
-    /// Spread the leaders of the regions over the nodes
     Balance(Balance),
     /// Rebuild missing replicas, and update the addresses in all regions
+    #[command(after_help = Page::default()
+        .note("A member lacks a replica if its disk was replaced, or if it was down during a \
+               split and then received a snapshot.")
+        .example("beachctl region repair")
+        .json(r#"{"replicas","regions"}"#)
+        .exit_1("a step was refused"))]
     Repair(Wait),
 }
 
-/// `region split`.
+/// Give the keys from KEY on to a new region, on the same nodes
 #[derive(Args, Debug)]
+#[command(after_help = Page::default()
+    .note("Regions help only if the event loop of one leader is the bottleneck, and the nodes \
+           have idle cores.")
+    .note("A split cannot be undone. The keys that move lose their history, and etcdctl snapshot \
+           save no longer works.")
+    .note("The ports of region N are those of region 1 plus 100 * (N - 1). All members must be \
+           connected voters.")
+    .note("Batches, range deletes, transactions, watches, and mget must each stay within one \
+           region afterwards. The split is refused if a transaction or the etcd API has written \
+           one of the keys that would move.")
+    .example("beachctl region split m --dry-run")
+    .example("beachctl region split m --yes")
+    .example("beachctl region split --table readings oslo --leader 2 --yes")
+    .json(r#"{"parent","child","kept_bytes","moved_bytes","leader"}"#)
+    .exit_1("the split was refused"))]
 pub struct Split {
     /// The first key of the new region; with --table, the first parts of a row's key
     #[arg(value_name = "KEY", required = true, allow_negative_numbers = true)]
@@ -63,8 +98,17 @@ pub struct Add {
     pub wait: Wait,
 }
 
-/// `region move`.
+/// Move a region's replica from one node to another
 #[derive(Args, Debug)]
+#[command(after_help = Page::default()
+    .note("The new replica becomes a voter before the old one is removed and deleted. If the \
+           command is interrupted, run it again.")
+    .note("Start a node that has no region yet with --join and --cluster-id NAME.REGION, and pass \
+           its peer port with --peer.")
+    .example("beachctl region move 2 --from 3 --to 4")
+    .example("beachctl region move 2 --from 3 --to 5 --peer 10.0.0.5:7501")
+    .json(r#"{"region","from","to"}"#)
+    .exit_1("the move was refused"))]
 pub struct Move {
     /// The node that gives up its replica
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
@@ -77,8 +121,15 @@ pub struct Move {
     pub finish: bool,
 }
 
-/// `region balance`.
+/// Spread the leaders of the regions over the nodes
 #[derive(Args, Debug)]
+#[command(after_help = Page::default()
+    .note("The command counts the writes for one second. It transfers leaders, and moves no data.")
+    .example("beachctl region balance")
+    .example("beachctl region balance --yes")
+    .json("One line per transfer:")
+    .json(r#"{"region","from","to","done"}"#)
+    .exit_1("a transfer was refused"))]
 pub struct Balance {
     /// Transfer the leaders; without this, the transfers are only printed
     #[arg(long)]

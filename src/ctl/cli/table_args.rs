@@ -1,45 +1,83 @@
 //! The command line of `table`.
 
+use super::help::{CONDITIONS, JSON_WRITTEN, Page};
 use super::options::{Conditions, Encoded, Sending};
 use beachdb_client::table::KeyColumn;
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
+const PARTS: &str = "\
+    A part of the type text is taken literally. A part of the type bytes is text with \\xNN \\n \
+    \\r \\t \\\\ \\\" escapes.";
+
+const JSON_TABLE: &str = r#"{"table","key":[{"name","type"}]}"#;
+
+const NO_TABLE: &str = "the table does not exist";
+
 /// `table`.
 #[derive(Subcommand, Debug)]
 pub enum Table {
-    /// Create a table, which is all keys under NAME/
     Create(Create),
     /// List the tables and their keys
     #[command(visible_alias = "ls")]
+    #[command(after_help = Page::default()
+        .note("The command needs the right to read all keys. It stops after 10,000 tables.")
+        .example("beachctl table list")
+        .json("One line per table:")
+        .json(JSON_TABLE)
+        .exit_1("the list is incomplete"))]
     List,
     /// Print the key of a table
+    #[command(after_help = Page::default()
+        .example("beachctl table describe readings")
+        .json(JSON_TABLE)
+        .exit_1(NO_TABLE))]
     Describe {
         /// The table
         name: String,
     },
-    /// Store a row, in place of any row with this key
     Put(Put),
-    /// Change some columns of a row, and keep the others
     Set(Set),
     /// Print a row as JSON
+    #[command(after_help = Page::default()
+        .note(PARTS)
+        .example("beachctl table get readings oslo 1719878400")
+        .json(r#"{"found","seq"?,"row"?}"#)
+        .exit_1("the table or the row does not exist"))]
     Get(RowKey),
     /// Delete a row
     #[command(visible_aliases = ["delete", "rm"])]
+    #[command(after_help = Page::default()
+        .note("The command succeeds even if the row does not exist.")
+        .note(PARTS)
+        .example("beachctl table del readings oslo 1719878400")
+        .json(JSON_WRITTEN)
+        .exit_1(NO_TABLE))]
     Del(RowKey),
-    /// Print rows from one snapshot, as aligned columns, CSV, or NDJSON
     Scan(Scan),
-    /// Store the rows of a CSV or NDJSON file
     Load(Load),
     /// Delete a table with all its rows
+    #[command(after_help = Page::default()
+        .note("One operation deletes all keys under NAME/. Stop the table's writers first, \
+               because a later write would leave a row behind.")
+        .example("beachctl table drop readings")
+        .json(JSON_WRITTEN)
+        .exit_1(NO_TABLE))]
     Drop {
         /// The table
         name: String,
     },
 }
 
-/// `table create`.
+/// Create a table, which is all keys under NAME/
 #[derive(Args, Debug)]
+#[command(after_help = Page::default()
+    .note("Rows are sorted by the parts of their key. Other columns are not declared: each row is \
+           one JSON object.")
+    .example("beachctl table create readings --key station:text,at:int")
+    .example("beachctl table create users --key name --adopt")
+    .json(JSON_WRITTEN)
+    .exit_1("keys under NAME/ exist already"))]
 pub struct Create {
     /// The table: letters, digits, - and _
     pub name: String,
@@ -61,8 +99,15 @@ pub struct RowKey {
     pub parts: Vec<String>,
 }
 
-/// `table put`.
+/// Store a row, in place of any row with this key
 #[derive(Args, Debug)]
+#[command(after_help = Page::default()
+    .note(PARTS)
+    .note(CONDITIONS)
+    .example(r#"beachctl table put readings oslo 1719878400 '{"c": 17.5, "wind": 3}'"#)
+    .example("beachctl table put users ada --file ada.json --if-absent")
+    .json(JSON_WRITTEN)
+    .exit_1("the table does not exist, a condition does not hold"))]
 pub struct Put {
     /// The table
     pub name: String,
@@ -77,8 +122,19 @@ pub struct Put {
     pub conditions: Conditions,
 }
 
-/// `table set`.
+/// Change some columns of a row, and keep the others
 #[derive(Args, Debug)]
+#[command(after_help = Page::default()
+    .note("A VALUE that is valid JSON is stored as JSON. Any other VALUE is stored as text, but \
+           is refused if it begins with {, [, or a double quote. If the row does not exist, it is \
+           created.")
+    .note("If another client changes the row at the same time, the command reads the row again \
+           and retries. Changes to other columns are kept.")
+    .note(PARTS)
+    .example("beachctl table set readings oslo 1719878400 wind=4 sky=clear")
+    .example(r#"beachctl table set users ada 'zip="10115"' --unset phone"#)
+    .json(JSON_WRITTEN)
+    .exit_1(NO_TABLE))]
 pub struct Set {
     /// The table
     pub name: String,
@@ -90,8 +146,18 @@ pub struct Set {
     pub unset: Vec<String>,
 }
 
-/// `table scan`.
+/// Print rows from one snapshot, as aligned columns, CSV, or NDJSON
 #[derive(Args, Debug)]
+#[command(after_help = Page::default()
+    .note("In CSV, text that begins with =, +, -, or @ gets an apostrophe in front, so that a \
+           spreadsheet does not run it as a formula. table load removes this apostrophe. Quotes \
+           mark text that looks like a number, so the CSV loads back with the same types.")
+    .note(PARTS)
+    .example("beachctl table scan readings oslo --from 1719878400 --limit 100 --columns at,c")
+    .example("beachctl table scan readings --csv --bom")
+    .example("beachctl table scan readings --ndjson")
+    .json("One line per row: an object with the parts of the key and the columns.")
+    .exit_1("the table does not exist, some keys are not rows"))]
 pub struct Scan {
     /// The table
     pub name: String,
@@ -127,8 +193,28 @@ pub struct Scan {
     pub count: bool,
 }
 
-/// `table load`.
+/// Store the rows of a CSV or NDJSON file
 #[derive(Args, Debug)]
+#[command(after_help = Page::default()
+    .note("The whole file is checked first. If a row is invalid or ambiguous, nothing is written, \
+           and the error names the flag that decides. Each row replaces any stored row with the \
+           same key.")
+    .note("The header of a CSV file must name the parts of the table's key. Lines above it are \
+           skipped. A column becomes numbers or booleans only if all its non-empty cells have \
+           that type; otherwise it is text. Needless quotes also mark text. Empty cells are \
+           omitted.")
+    .note("Before the first write, a warning shows an example of each way in which cells are \
+           changed, or lines are skipped. Use --dry-run to read the warnings first.")
+    .note("Rows are sent in batches, as by beachctl load. After a failure, the command reports \
+           which lines are durable, and which value of --resume-from continues the load.")
+    .example("beachctl table load readings readings.csv --dry-run")
+    .example("beachctl table load readings rows.ndjson")
+    .example("beachctl table load readings export.txt --columns station,at,-,c --decimal comma \
+              --null n/a")
+    .json("{\"lines\",\"batches\",\"first_seq\",\"last_seq\",\"seconds\",\
+           \"acknowledged_through\",\"resume_from\"}")
+    .json(r#"With --dry-run: {"format","rows","columns":[{"name","type"}],"sample":[ROW]}"#)
+    .exit_1("the table does not exist, a row of the file is invalid"))]
 pub struct Load {
     /// The table
     pub name: String,

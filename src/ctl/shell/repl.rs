@@ -260,7 +260,8 @@ mod tests {
     #[test]
     #[ignore = "long"]
     fn lines_may_be_those_of_help() {
-        let examples = help::examples();
+        let pages = help::tests::examples("", &Line::command());
+        let examples = pages.iter().flat_map(|(_, examples)| examples);
         let examples = examples.map(|example| example.trim_start_matches("beachctl "));
         let examples = examples.map(|example| example.split(" | ").next().unwrap());
         // Those of the connection are for the shell, and so are files.

@@ -17,16 +17,16 @@ Exit codes:
   3  no node served the request, and nothing was written
   4  the outcome is unknown: the write may have been applied";
 
-/// The exit codes in the help of one command. `no`: what code 1 means there, besides its meaning
-/// for all commands.
+/// The exit codes in the help of one command. `meaning` is what code 1 means there, besides its
+/// meaning for all commands.
 #[must_use]
-pub fn codes(no: &str) -> String {
-    let no = if no.is_empty() { String::new() } else { format!("{no}, or ") };
+pub fn codes(meaning: &str) -> String {
+    let own = if meaning.is_empty() { String::new() } else { format!("{meaning}, or ") };
     format!(
         "\
 Exit codes:
   0  success
-  1  {no}the request was refused, or a local file cannot be used
+  1  {own}the request was refused, or a local file cannot be used
   2  usage error
   3  no node served the request, and nothing was written: retry
   4  the outcome is unknown, and the write may have been applied: read before you write again"
