@@ -87,7 +87,7 @@ pub fn refused(why: String) -> Failure {
 
 /// Refuses options that [`send`] cannot combine.
 pub fn check_usage(session: &Session, args: &Sending, mode: Mode) -> Result<(), Failure> {
-    if session.global.exactly_once && args.pipeline.is_some() {
+    if session.global.flags.exactly_once && args.pipeline.is_some() {
         let why = "--exactly-once sends one batch at a time, to keep the order during retries";
         return Err(Failure::Usage(format!("{} {why}: remove --pipeline", mode.command())));
     }
@@ -104,7 +104,7 @@ pub fn send(
 ) -> Result<(), Failure> {
     let json = session.out.json;
     let patience = session.global.timeout;
-    let once = session.global.exactly_once;
+    let once = session.global.flags.exactly_once;
     let ack_log = args.ack_log.as_ref().map(|path| {
         OpenOptions::new()
             .create(true)

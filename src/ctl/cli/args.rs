@@ -109,6 +109,22 @@ pub struct Global {
     /// Send requests without a key to this region [default: that of the endpoints]
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub region: Option<u64>,
+    /// The options that one line of the prompt may add, too.
+    #[command(flatten)]
+    pub flags: Flags,
+    /// For a server that uses TLS.
+    #[command(flatten)]
+    pub tls: TlsArgs,
+    /// For a cluster that requires authentication.
+    #[command(flatten)]
+    pub login: LoginArgs,
+}
+
+/// Options of all commands that one line may add to those of the session. The others are about the
+/// connection.
+#[derive(ClapArgs, Debug, Clone, Copy)]
+#[command(next_help_heading = "Global options")]
+pub struct Flags {
     /// Retry a write even if its reply is lost, but apply it only once
     #[arg(long, global = true)]
     pub exactly_once: bool,
@@ -118,12 +134,6 @@ pub struct Global {
     /// Print results as JSON
     #[arg(long, global = true)]
     pub json: bool,
-    /// For a server that uses TLS.
-    #[command(flatten)]
-    pub tls: TlsArgs,
-    /// For a cluster that requires authentication.
-    #[command(flatten)]
-    pub login: LoginArgs,
 }
 
 /// What to do.

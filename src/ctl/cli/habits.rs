@@ -57,6 +57,7 @@ fn tip_for(error: &clap::Error) -> Option<&'static str> {
 mod tests {
     use super::*;
     use crate::cli::args::Args;
+    use crate::shell::repl;
     use clap::{CommandFactory, Parser};
 
     fn refusal(line: &str) -> String {
@@ -65,10 +66,11 @@ mod tests {
 
     #[test]
     fn each_word_gets_its_tip() {
+        let mut prompt = repl::line_parser();
         for (words, tip) in HABITS {
             for word in *words {
                 assert!(refusal(&format!("beachctl --json {word} x")).contains(tip), "{word}");
-                let at_prompt = crate::shell::repl::parse(word.to_uppercase().as_bytes());
+                let at_prompt = repl::parse(&mut prompt, word.to_uppercase().as_bytes());
                 assert!(at_prompt.is_err_and(|error| error.contains(tip)), "{word}");
             }
         }

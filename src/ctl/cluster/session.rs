@@ -35,7 +35,7 @@ pub struct Session {
 
 impl Session {
     pub(crate) fn new(mut global: Global) -> Result<Self, Failure> {
-        let out = Output { json: global.json };
+        let out = Output { json: global.flags.json };
         let endpoints = Endpoints::read(&global.endpoints);
         let endpoints = endpoints.map_err(|e| Failure::Usage(format!("--endpoints: {e}")))?;
         global.endpoints = endpoints.addresses;
@@ -107,8 +107,8 @@ impl Session {
         if self.region_note.0.load(Ordering::Relaxed) {
             self.region_note.give(regions.last_client());
         }
-        regions.explain(self.global.explain);
-        regions.set_exactly_once(self.global.exactly_once);
+        regions.explain(self.global.flags.explain);
+        regions.set_exactly_once(self.global.flags.exactly_once);
         Ok(regions)
     }
 

@@ -94,7 +94,7 @@ fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
         // Many keys take long to count, and they are deleted already.
         writeln!(io::stdout(), "{text}").map_err(Failure::after_write)?;
     }
-    let deleted = if session.global.explain {
+    let deleted = if session.global.flags.explain {
         // `--explain` covers the last request, which must be the write.
         None
     } else {

@@ -29,7 +29,7 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Err(Failure::Client(e)) => e.failed_condition().is_some(),
         Err(_) => false,
     };
-    if session.global.explain && command.may_be_explained() && answered {
+    if session.global.flags.explain && command.may_be_explained() && answered {
         explained::explain(session);
     }
     result

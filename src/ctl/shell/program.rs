@@ -22,7 +22,7 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
     let line = parser.try_get_matches_from_mut(std::env::args_os());
     let line = line.unwrap_or_else(|e| habits::advise(e).exit());
     let Args { global, command } = Args::from_arg_matches(&line).unwrap_or_else(|e| e.exit());
-    let out = Output { json: global.json };
+    let out = Output { json: global.flags.json };
     // A shell runs this at its start, so it must not need the files that a session reads.
     if let Some(&Command::Completions { shell }) = command.as_ref() {
         return print_completions(shell).map_or_else(|e| e.report(out), |()| ExitCode::SUCCESS);

@@ -4,7 +4,7 @@
 mod saved_lines;
 
 use super::dispatch;
-use crate::cli::args::Command;
+use crate::cli::args::{Command, Flags};
 use crate::cli::backslashes::Backslashes;
 use crate::cli::completion::Completion;
 use crate::cli::table_args::Table;
@@ -14,7 +14,7 @@ use crate::process::worker::{self, Worker};
 use crate::text::output::{Failure, Output};
 use crate::text::words;
 use beachdb_proto::text::Token;
-use clap::{Args as ClapArgs, CommandFactory, FromArgMatches, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 use rustyline::Editor;
 use rustyline::error::ReadlineError;
 use saved_lines::SavedLines;
@@ -34,23 +34,7 @@ pub(crate) struct Line {
     pub(super) command: Command,
 }
 
-/// Options of all commands that one line may add to those of the session. The others are about the
-/// connection.
-#[derive(ClapArgs, Debug, Clone, Copy)]
-#[command(next_help_heading = "Global options")]
-struct Flags {
-    /// Retry a write even if its reply is lost, but apply it only once
-    #[arg(long, global = true)]
-    exactly_once: bool,
-    /// Print to stderr how long a read or write spent in each stage
-    #[arg(long, global = true)]
-    explain: bool,
-    /// Print results as JSON
-    #[arg(long, global = true)]
-    json: bool,
-}
-
-/// What a line says.
+/// A parsed line.
 pub(crate) enum Entered {
     /// To be run.
     Line(Box<Line>),
@@ -67,7 +51,9 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
     let (mut saved, history) = SavedLines::load(config.clone());
     let mut editor = Editor::with_history(config, history).map_err(no_editor)?;
     editor.set_helper(Some(Completion::new(Line::command())));
-    let mut worker = Worker::new(|line: &str| execute(session, line));
+    let mut parser = line_parser();
+    let mut worker_parser = parser.clone();
+    let mut worker = Worker::new(|line: &str| execute(session, &mut worker_parser, line));
     let mut run = |line: &str, only_reads: bool| {
         let ended = worker.run(line);
         match ended.map_err(|e| Failure::Failed(format!("cannot start a process: {e}")))? {
@@ -99,7 +85,7 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
             let line = typed.trim();
             // A line that is not remembered is no reason to stop.
             drop(editor.add_history_entry(line));
-            match parse(line.as_bytes()) {
+            match parse(&mut parser, line.as_bytes()) {
                 // Such a line is not saved, because it may be a login or a pasted secret.
                 Err(message) => eprintln!("{message}"),
                 Ok(Entered::Help(help)) => print!("{help}"),
@@ -138,14 +124,14 @@ fn may_have_value(command: &Command) -> bool {
 }
 
 /// Runs a line that the prompt has checked, in the worker.
-fn execute(session: &mut Session, line: &str) {
+fn execute(session: &mut Session, parser: &mut clap::Command, line: &str) {
     if line == GREETING {
         let endpoints = session.global.endpoints.join(",");
         match session.client().map(|c| c.server().map(|h| h.server.clone()).unwrap_or_default()) {
             Ok(server) => println!("{server} at {endpoints}; help lists the commands, quit leaves"),
             Err(e) => eprintln!("beachctl: {e}; trying again with each command"),
         }
-    } else if let Ok(Entered::Line(line)) = parse(line.as_bytes())
+    } else if let Ok(Entered::Line(line)) = parse(parser, line.as_bytes())
         && let Err((failure, out)) = line.run(session)
     {
         // The prompt has no exit code.
@@ -156,16 +142,13 @@ fn execute(session: &mut Session, line: &str) {
 impl Line {
     /// Runs the command with the line's own options; a failure is to be reported as they say.
     pub(super) fn run(&self, session: &mut Session) -> Result<(), (Box<Failure>, Output)> {
-        let global = session.global.clone();
-        let out = session.out;
-        session.global.exactly_once |= self.flags.exactly_once;
-        session.global.explain |= self.flags.explain;
+        let (flags, out) = (session.global.flags, session.out);
+        session.global.flags.exactly_once |= self.flags.exactly_once;
+        session.global.flags.explain |= self.flags.explain;
         session.out.json |= self.flags.json;
         let result = dispatch::run(session, &self.command);
         let result = result.map_err(|failure| (Box::new(failure), session.out));
-        session.global.exactly_once = global.exactly_once;
-        session.global.explain = global.explain;
-        session.out = out;
+        (session.global.flags, session.out) = (flags, out);
         result
     }
 }
@@ -177,8 +160,13 @@ fn commands(entered: &str) -> impl Iterator<Item = &str> {
     lines.filter(|line| !line.trim().is_empty() && !line.trim().starts_with('#'))
 }
 
-/// What one line says; an error is for people.
-pub(crate) fn parse(line: &[u8]) -> Result<Entered, String> {
+/// The parser for [`parse`]. Building it takes much longer than parsing a line, so callers keep it.
+pub(crate) fn line_parser() -> clap::Command {
+    Backslashes::for_prompt(Line::command())
+}
+
+/// Parses one line. The error is a message for the user.
+pub(crate) fn parse(parser: &mut clap::Command, line: &[u8]) -> Result<Entered, String> {
     let is_raw = |word: &Token| !word.quoted && word.bytes == b"--raw";
     let typed = words::split(line, true)?;
     // JSON has escapes of its own.
@@ -210,7 +198,7 @@ pub(crate) fn parse(line: &[u8]) -> Result<Entered, String> {
             _ => crate::text::bytes::show(&token.bytes, false),
         });
     }
-    let matches = Backslashes::for_prompt(Line::command()).try_get_matches_from(words);
+    let matches = parser.try_get_matches_from_mut(words);
     match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
         Ok(line) => Ok(Entered::Line(Box::new(line))),
         Err(e) if !e.use_stderr() => Ok(Entered::Help(e.to_string())),
@@ -222,6 +210,10 @@ pub(crate) fn parse(line: &[u8]) -> Result<Entered, String> {
 mod tests {
     use super::*;
     use std::path::PathBuf;
+
+    fn parse(line: &[u8]) -> Result<Entered, String> {
+        super::parse(&mut line_parser(), line)
+    }
 
     fn command(line: &str) -> Command {
         match parse(line.as_bytes()) {
@@ -272,6 +264,28 @@ mod tests {
         assert!(lines.len() >= 30, "{lines:?}");
         for line in lines {
             command(&format!("beachctl {line}"));
+        }
+    }
+
+    #[test]
+    fn earlier_lines_do_not_change_the_parser() {
+        let describe = |parsed| match parsed {
+            Ok(Entered::Line(line)) => format!("{line:?}"),
+            Ok(Entered::Help(text)) | Err(text) => text,
+            Ok(Entered::Quit) => "quit".to_owned(),
+        };
+        let lines = [
+            "help",
+            "--json put k v",
+            "put k",
+            "put k v",
+            "--prefix a",
+            "lease",
+            "help lease show",
+        ];
+        let mut parser = line_parser();
+        for line in lines.repeat(2).into_iter().map(str::as_bytes) {
+            assert_eq!(describe(super::parse(&mut parser, line)), describe(parse(line)));
         }
     }
 

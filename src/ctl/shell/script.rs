@@ -6,7 +6,7 @@
 //! reader of the output has ended, as `head` does, a further command is an error: it could be a
 //! write.
 
-use super::repl::{Entered, parse};
+use super::repl::{Entered, line_parser, parse};
 use crate::cli::args::{Command, Frame, FrameExplain, FrameInput};
 use crate::cli::table_args::Table;
 use crate::cluster::session::Session;
@@ -25,6 +25,7 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
     let mut lines = TextLines::open(Path::new("-"), Decoding::UTF_8, MAX_LINE_BYTES)?
         .with_advice("save the script in the encoding UTF-8, and write binary data with escapes");
     let mut line = Vec::new();
+    let mut parser = line_parser();
     let mut is_empty = true;
     let mut missing = None;
     let mut is_read = true;
@@ -38,7 +39,7 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
             let why = lines.at(&format!("{}{}", in_one_line(&why), lines.lone_returns(&line)));
             Failure::Usage(format!("{why}; this line and those after it were not run"))
         };
-        let entered = match parse(text).map_err(refused)? {
+        let entered = match parse(&mut parser, text).map_err(refused)? {
             Entered::Quit => break,
             _ if !is_read => {
                 let why =
