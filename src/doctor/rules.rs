@@ -41,7 +41,7 @@ const CACHE_READS: u64 = 10_000;
 /// The bytes of replaced sstables that a node may keep.
 const OBSOLETE_BYTES: u64 = 1 << 30;
 /// Leaders in 15 minutes that one restart of all nodes does not explain.
-const LEADERS_OF_LATE: u64 = 4;
+const RECENT_LEADERS: u64 = 4;
 /// Days that a certificate may have left before it should be replaced, and before it must be.
 const EXPIRES_SOON_DAYS: f64 = 14.0;
 const EXPIRES_NOW_DAYS: f64 = 2.0;
@@ -554,7 +554,7 @@ fn too_early(answer: &Answer) -> u64 {
     busy_for(answer, TOO_EARLY).saturating_sub(others)
 }
 
-/// The number of BUSY replies with this reason since the earlier look.
+/// The number of BUSY replies with this reason since the earlier survey.
 fn busy_for(answer: &Answer, reason: &str) -> u64 {
     answer.grown(|stats| stats.requests.as_ref()?.busy_by_reason.get(reason).copied())
 }
@@ -831,7 +831,7 @@ fn unstable(survey: &Survey) -> Option<Finding> {
     let changes = survey
         .answers()
         .filter_map(|(node, a)| Some((a.stats.recent.as_ref()?.leader_changes, node)));
-    let (changes, node) = changes.max().filter(|(changes, _)| *changes > LEADERS_OF_LATE)?;
+    let (changes, node) = changes.max().filter(|(changes, _)| *changes > RECENT_LEADERS)?;
     Some(finding("unstable", Level::Soon, &[], "the leader changes often, and requests wait for each election")
         .seen(format!("node {node} counted {changes} elected leaders in the last 15 minutes"))
         .todo("look for a node that stalls or loses packets. On a slow network, raise --election-timeout on all nodes"))

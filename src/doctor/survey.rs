@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Requests that only look at a node.
+/// Requests that only inspect a node.
 const OF_TOOLS: [&str; 8] =
     ["HELLO", "PING", "STATUS", "STATS", "MEMBERS", "USERS", "MONITOR", "TRACE"];
 
-/// What a node said, or why it did not.
+/// The documents of a node, or why it did not reply.
 #[derive(Clone, Debug)]
 pub struct Node {
     /// Where it was asked.
@@ -40,7 +40,7 @@ pub struct Answer {
     /// Why the node has refused the login or the expected cluster. It has then answered without
     /// them.
     pub refusal: Option<String>,
-    /// STATS of an earlier look; `None` if there was none, or the node has restarted since.
+    /// STATS of an earlier survey; `None` if there was none, or the node has restarted since.
     pub earlier: Option<Document<Stats>>,
     /// The least and the most milliseconds by which the node's clock is ahead of ours. They differ
     /// by the duration of the request.
@@ -52,14 +52,14 @@ pub struct Answer {
 pub struct Survey {
     /// By number; first those whose number is not known.
     pub nodes: Vec<Node>,
-    /// Seconds since the earlier look; 0: there was none.
+    /// Seconds since the earlier survey; 0: there was none.
     pub seconds: f64,
     /// The node that has asked the others over its links; `None` if a client has asked them.
     pub asked_by: Option<u64>,
 }
 
 impl Survey {
-    /// Remembers what was said `seconds` ago.
+    /// Records the counters of a survey that was taken `seconds` earlier.
     pub fn compare(&mut self, earlier: &Self, seconds: f64) {
         self.seconds = seconds;
         for node in &mut self.nodes {
@@ -119,7 +119,7 @@ impl Survey {
         self.best().and_then(|best| best.status.cluster.as_deref()).unwrap_or("unknown")
     }
 
-    /// Everything as one document, to be looked at later; see [`Survey::from_json`].
+    /// Everything as one document, for later analysis; see [`Survey::from_json`].
     #[must_use]
     pub fn to_json(&self) -> Value {
         let nodes = self.nodes.iter().map(|node| {
@@ -184,7 +184,7 @@ impl Answer {
         matches!(self.status.state.as_deref(), Some("conflict" | "removed"))
     }
 
-    /// How much a counter of STATS grew since the earlier look, or since the node's start when
+    /// How much a counter of STATS grew since the earlier survey, or since the node's start when
     /// there was none.
     #[must_use]
     pub fn grown(&self, counter: impl Fn(&Stats) -> Option<u64>) -> u64 {
@@ -192,7 +192,7 @@ impl Answer {
         counter(&self.stats).unwrap_or(0).saturating_sub(earlier.unwrap_or(0))
     }
 
-    /// The hits and the misses of the cache since the earlier look.
+    /// The hits and the misses of the cache since the earlier survey.
     #[must_use]
     pub fn cache_reads(&self) -> (u64, u64) {
         let hits = self.grown(|stats| Some(stats.engine.cache.as_ref()?.hits));
@@ -200,13 +200,13 @@ impl Answer {
         (hits, misses)
     }
 
-    /// The number of replies to `request` with this outcome since the earlier look.
+    /// The number of replies to `request` with this outcome since the earlier survey.
     #[must_use]
     pub fn replies(&self, request: &str, outcome: &str) -> u64 {
         self.grown(|stats| stats.outcomes.get(request)?.get(outcome).copied())
     }
 
-    /// Answers since the earlier look, by request and outcome; without those that tools like this
+    /// Answers since the earlier survey, by request and outcome; without those that tools like this
     /// one ask for.
     #[must_use]
     pub fn outcomes(&self) -> BTreeMap<(&str, &str), u64> {
@@ -219,24 +219,28 @@ impl Answer {
         all
     }
 
-    /// The samples of a stage since the earlier look.
+    /// The samples of a stage since the earlier survey.
     #[must_use]
     pub fn stage(&self, stage: Stage) -> Histogram {
         let before = self.earlier.as_ref().map(|earlier| Histogram::of(earlier, stage));
         Histogram::of(&self.stats, stage).without(&before.unwrap_or_default())
     }
 
-    /// Whether a stage has enough samples since the earlier look to judge by.
+    /// Whether a stage has enough samples since the earlier survey to judge by.
     #[must_use]
-    pub(crate) fn has_late(&self, stage: Stage) -> bool {
+    pub(crate) fn has_recent_samples(&self, stage: Stage) -> bool {
         self.stage(stage).count() >= 20
     }
 
-    /// The samples of a stage since the earlier look when they are enough to judge by, else since
+    /// The samples of a stage since the earlier survey when they are enough to judge by, else since
     /// the start.
     #[must_use]
-    pub(crate) fn stage_of_late(&self, stage: Stage) -> Histogram {
-        if self.has_late(stage) { self.stage(stage) } else { Histogram::of(&self.stats, stage) }
+    pub(crate) fn recent_stage(&self, stage: Stage) -> Histogram {
+        if self.has_recent_samples(stage) {
+            self.stage(stage)
+        } else {
+            Histogram::of(&self.stats, stage)
+        }
     }
 }
 
@@ -273,11 +277,11 @@ impl Histogram {
     /// Nanoseconds that this part of the samples took at most; `None` without samples.
     #[must_use]
     pub fn quantile(&self, part: f64) -> Option<u64> {
-        let wanted = ((self.count() as f64 * part).ceil() as u64).max(1);
+        let rank = ((self.count() as f64 * part).ceil() as u64).max(1);
         let mut seen = 0;
         self.0.iter().find_map(|(end, samples)| {
             seen += samples;
-            (seen >= wanted).then_some(*end)
+            (seen >= rank).then_some(*end)
         })
     }
 }
@@ -316,7 +320,7 @@ mod tests {
 
     #[test]
     fn what_a_node_counted_before_the_window_is_never_of_the_window() {
-        let look = |uptime_ms: u64, gets: u64| {
+        let survey = |uptime_ms: u64, gets: u64| {
             let members = json!({"cluster": "beach", "node": 1, "index": 0, "committed": true, "members": []});
             let answer = json!({
                 "status": {"uptime_ms": uptime_ms},
@@ -331,13 +335,13 @@ mod tests {
                 ..Survey::default()
             }
         };
-        let mut silent = look(0, 0);
+        let mut silent = survey(0, 0);
         silent.nodes[0].answer = Err("timed out".into());
         let cases = [
-            ("it goes on", look(60_000, 500), look(61_000, 520), 20),
-            ("it was started meanwhile", look(60_000, 500), look(400, 7), 7),
-            ("it did not answer before", silent.clone(), look(61_000, 520), 0),
-            ("it was down before", silent, look(400, 7), 7),
+            ("it goes on", survey(60_000, 500), survey(61_000, 520), 20),
+            ("it was started meanwhile", survey(60_000, 500), survey(400, 7), 7),
+            ("it did not answer before", silent.clone(), survey(61_000, 520), 0),
+            ("it was down before", silent, survey(400, 7), 7),
         ];
         for (case, before, mut after, gets) in cases {
             after.compare(&before, 1.0);
@@ -347,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_between_two_looks_has_its_own_percentiles() {
+    fn what_came_between_two_surveys_has_its_own_percentiles() {
         let before = Histogram([(1_000, 90), (5_000, 10)].into());
         let after = Histogram([(1_000, 91), (5_000, 10), (9_000, 3)].into());
         let between = after.clone().without(&before);

@@ -8,7 +8,7 @@
 #[macro_export]
 macro_rules! eprintln {
     ($($line:tt)*) => {
-        $crate::text::say(::std::format_args!($($line)*))
+        $crate::text::print_to_stderr(::std::format_args!($($line)*))
     };
 }
 

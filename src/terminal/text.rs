@@ -4,7 +4,7 @@ use std::fmt::{Arguments, Display};
 use std::io::{self, Write};
 
 /// What [`eprintln!`](crate::eprintln) does.
-pub fn say(line: Arguments<'_>) {
+pub fn print_to_stderr(line: Arguments<'_>) {
     drop(writeln!(io::stderr(), "{line}"));
 }
 

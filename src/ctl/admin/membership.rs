@@ -1,7 +1,7 @@
 //! The steps that read and change the members of one region.
 //!
 //! `replace` is a series of steps, each printed: remove, add, wait until it has caught up,
-//! promote. It looks at what is before each step, so it can be run again after an interruption:
+//! promote. It checks the state before each step, so it can be run again after an interruption:
 //!
 //! ```text
 //!   not a member ────────────────────────────────► add ─┐
@@ -35,7 +35,7 @@ const PROMOTE_TRY: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// How much longer than a request a change may take whose answer was lost: enough for an election.
-const LOST_PATIENCE: Duration = Duration::from_secs(10);
+const LOST_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Has a node added, or removed, so that it has this role, or none. If the reply is lost, because
 /// the connection fails or the leader hangs, the change is retried until the leader confirms it.
@@ -45,7 +45,7 @@ pub(super) fn change(
     request: &AdminRequest<'_>,
     role: Option<&str>,
 ) -> Result<LogIndex, ClientError> {
-    let until = Instant::now() + session.global.timeout + LOST_PATIENCE;
+    let until = Instant::now() + session.global.timeout + LOST_REPLY_TIMEOUT;
     let mut lost = None;
     loop {
         match session.client()?.admin(request) {
@@ -189,8 +189,8 @@ fn catching_up(status: &str, NodeId(node): NodeId) -> String {
 enum MemberState {
     /// Only the leader knows which members are up, and it did not reply.
     Unknown,
-    Nobody,
-    Gone {
+    Absent,
+    Unreachable {
         peer_address: String,
         client_address: String,
         incarnation: String,
@@ -203,12 +203,12 @@ fn find(document: &MembersStatus, node: NodeId) -> MemberState {
     if !document.is_from_leader() {
         return MemberState::Unknown;
     }
-    let Some(member) = document.member(node.0) else { return MemberState::Nobody };
+    let Some(member) = document.member(node.0) else { return MemberState::Absent };
     let live = document.leader == Some(node.0) || member.responds() == Some(true);
     match (live, member.is_voter()) {
         (true, true) => MemberState::LiveVoter,
         (true, false) => MemberState::LiveLearner,
-        (false, _) => MemberState::Gone {
+        (false, _) => MemberState::Unreachable {
             peer_address: member.peer_address.clone(),
             client_address: member.client_address.clone(),
             incarnation: member.incarnation.clone(),
@@ -229,7 +229,7 @@ fn members_after_restart(
         let Some(member) = document.member(node.0) else { return Ok(document) };
         let known = (member.incarnation.as_str(), document.cluster_uid.as_deref());
         let is_outdated = find(&document, node) == MemberState::LiveVoter
-            && check_new_life(session, node, &member.client_address, known).is_ok();
+            && check_new_incarnation(session, node, &member.client_address, known).is_ok();
         if !is_outdated || Instant::now() >= until {
             return Ok(document);
         }
@@ -261,7 +261,7 @@ pub(super) fn make_voter(
             step(format!("node {node} has already been added, and is catching up"));
             None
         }
-        MemberState::Nobody => match &args.peer {
+        MemberState::Absent => match &args.peer {
             Some(peer) => Some(peer.clone()),
             None => {
                 return Err(Failure::Usage(format!(
@@ -269,7 +269,7 @@ pub(super) fn make_voter(
                 )));
             }
         },
-        MemberState::Gone { peer_address, client_address, incarnation } => {
+        MemberState::Unreachable { peer_address, client_address, incarnation } => {
             let peer = match &args.peer {
                 Some(peer) => {
                     check_address(session, node, peer)?;
@@ -277,7 +277,7 @@ pub(super) fn make_voter(
                 }
                 None => {
                     let known = (incarnation.as_str(), document.cluster_uid.as_deref());
-                    check_new_life(session, node, &client_address, known)?;
+                    check_new_incarnation(session, node, &client_address, known)?;
                     peer_address
                 }
             };
@@ -308,9 +308,9 @@ fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Res
         .map_err(|e| Failure::Noted(e, "no member was removed"))
 }
 
-/// Before a member is removed: that a new life of it is there to be added. One that is only down
-/// keeps its place.
-fn check_new_life(
+/// Checks that a new incarnation of a member is running, before the old one is removed. A member
+/// that is only down stays a member.
+fn check_new_incarnation(
     session: &Session,
     node: NodeId,
     client_address: &str,
@@ -362,7 +362,7 @@ mod tests {
     #[test]
     fn replace_goes_on_where_it_was_interrupted() {
         let node = NodeId(2);
-        let gone = MemberState::Gone {
+        let gone = MemberState::Unreachable {
             peer_address: "b:2".into(),
             client_address: "b:1".into(),
             incarnation: "ab".into(),
@@ -371,7 +371,7 @@ mod tests {
         assert_eq!(find(&members("learner", false), node), gone);
         assert_eq!(find(&members("learner", true), node), MemberState::LiveLearner);
         assert_eq!(find(&members("voter", true), node), MemberState::LiveVoter);
-        assert_eq!(find(&members("voter", true), NodeId(3)), MemberState::Nobody);
+        assert_eq!(find(&members("voter", true), NodeId(3)), MemberState::Absent);
         assert_eq!(find(&members("voter", true), NodeId(1)), MemberState::LiveVoter, "the leader");
     }
 

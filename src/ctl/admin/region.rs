@@ -1,6 +1,6 @@
 //! `region`: list, split, add, move, balance, repair.
 //!
-//! No process watches the regions. Each command looks at the present state first, so it can be run
+//! No process watches the regions. Each command checks the present state first, so it can be run
 //! again after an interruption.
 
 mod balance;

@@ -75,8 +75,8 @@ impl<'a> Chunks<'a> {
                 if next.batch.is_empty() {
                     return Err(why);
                 }
-                // An invalid row, or one without room in this chunk, is tried again in the next
-                // one.
+                // An invalid row, or one that does not fit in this chunk, is tried again in the
+                // next one.
                 return Ok(chunk);
             }
             (next.last_line, next.end_byte) = self.source.row_end();

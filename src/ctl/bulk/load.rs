@@ -103,7 +103,7 @@ pub fn send(
     mode: Mode,
 ) -> Result<(), Failure> {
     let json = session.out.json;
-    let patience = session.global.timeout;
+    let timeout = session.global.timeout;
     let once = session.global.flags.exactly_once;
     let ack_log = args.ack_log.as_ref().map(|path| {
         OpenOptions::new()
@@ -121,7 +121,7 @@ pub fn send(
         chunks: VecDeque::new(),
         input_error: None,
         tally: Tally { acknowledged: args.resume_from - 1, ..Tally::default() },
-        patience,
+        timeout,
     };
     let begun = Instant::now();
     let regions = session.regions()?;
@@ -182,7 +182,7 @@ struct Loader<'a> {
     /// Why the line after `chunks` cannot be read.
     input_error: Option<Stop>,
     tally: Tally,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Loader<'_> {
@@ -240,7 +240,7 @@ impl Loader<'_> {
                     }
                 }
             }
-            // The patience is for the server, not for the input.
+            // The timeout is for the server, not for the input.
             last_progress += reading.elapsed();
 
             let outcome = self.send(&mut pipeline).and_then(|()| match pipeline.wait() {
@@ -260,7 +260,7 @@ impl Loader<'_> {
                     let pause = Duration::from_nanos(backoff.next_ns());
                     let waited = last_progress.elapsed() + pause;
                     self.settle(&mut pipeline)?;
-                    if !e.safe_to_retry() || waited > self.patience {
+                    if !e.safe_to_retry() || waited > self.timeout {
                         return Err(Stop::Client(e));
                     }
                     std::thread::sleep(pause.max(e.retry_after()));

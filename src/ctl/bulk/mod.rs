@@ -9,5 +9,5 @@ pub mod load;
 mod pairs;
 pub(crate) mod progress;
 pub(crate) mod record;
-pub(crate) mod remarks;
 pub(crate) mod repeats;
+pub(crate) mod warnings;

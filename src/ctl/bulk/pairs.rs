@@ -7,8 +7,8 @@ use super::chunks::Source;
 use super::input::Input;
 use super::progress::Progress;
 use super::record::{Dialect, Field, Quoting, Record};
-use super::remarks::excerpt;
 use super::repeats::RepeatedKeys;
+use super::warnings::excerpt;
 use crate::cli::args::Load;
 use crate::text::text_lines::TextLines;
 use beachdb_base::batch::WriteBatch;
@@ -167,7 +167,7 @@ impl<'a> Pairs<'a> {
         }
         drop(progress);
         keys.map_or(Ok(()), |keys| keys.check(self.lines.name()))?;
-        super::remarks::print(self.lines.cut_remark().as_slice());
+        super::warnings::print(self.lines.truncation_warning().as_slice());
         Ok(())
     }
 

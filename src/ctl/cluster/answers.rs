@@ -1,6 +1,6 @@
 //! Asks several nodes in parallel, and derives the JSON and the exit code from their answers.
 //!
-//! Each node has `PATIENCE` to reply, or two fifths of a long `--timeout`.
+//! Each node has `NODE_TIMEOUT` to reply, or two fifths of a long `--timeout`.
 
 use super::session::Session;
 use crate::text::exit::Exit;
@@ -13,7 +13,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 /// A node that has not replied within this time is shown as unreachable.
-const PATIENCE: Duration = Duration::from_millis(800);
+const NODE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The reply of one node, or the error.
 pub(crate) struct Answer<T> {
@@ -44,9 +44,9 @@ pub(super) fn ask_with<T: Send>(
 ) -> Vec<Answer<T>> {
     let one = |endpoint: &String| {
         let mut options = ClientOptions { endpoints: vec![endpoint.clone()], ..options.clone() };
-        let patience = PATIENCE.max(options.timeout / 5 * 2);
-        options.timeout = options.timeout.min(patience);
-        options.connect_timeout = options.connect_timeout.min(patience);
+        let timeout = NODE_TIMEOUT.max(options.timeout / 5 * 2);
+        options.timeout = options.timeout.min(timeout);
+        options.connect_timeout = options.connect_timeout.min(timeout);
         ask_node(options, call)
     };
     let answer = |e: &String| Answer { endpoint: e.clone(), node: None, document: one(e) };

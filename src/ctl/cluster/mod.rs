@@ -3,7 +3,7 @@
 pub(crate) mod answers;
 pub(crate) mod collect;
 pub(crate) mod logins;
-pub(crate) mod look;
 pub(crate) mod queries;
+pub(crate) mod region_state;
 pub(crate) mod regions;
 pub(crate) mod session;

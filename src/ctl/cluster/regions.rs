@@ -10,10 +10,10 @@ use beachdb_proto::documents::Status;
 
 /// Before a command: changes to the region of `--region`, or back to that of the endpoints.
 pub(crate) fn enter(session: &mut Session) -> Result<(), Failure> {
-    if let Some(wanted) = session.global.region
+    if let Some(chosen) = session.global.region
         && !session.is_in_region()
     {
-        let region = find(session, RegionId(wanted))?;
+        let region = find(session, RegionId(chosen))?;
         let endpoints = ports_for(session, &region)?;
         *session = session.at(region.id, endpoints);
     }
@@ -25,7 +25,7 @@ pub(crate) fn enter(session: &mut Session) -> Result<(), Failure> {
 pub(crate) fn skip_new_nodes(session: &mut Session) -> Result<(), Failure> {
     if !session.mapped_regions()?.is_split()
         && let Some(at) =
-            session.global.endpoints.iter().position(|at| ask_node(session, at).is_some())
+            session.global.endpoints.iter().position(|at| known_at(session, at).is_some())
     {
         session.global.endpoints.rotate_left(at);
         session.disconnect();
@@ -88,7 +88,7 @@ fn ports_for(session: &mut Session, region: &Region) -> Result<Vec<String>, Fail
     }
     let port = |endpoint: &String| {
         let reply =
-            ask_node(session, endpoint).filter(|reply| reply.hosted.contains(&region.id))?;
+            known_at(session, endpoint).filter(|reply| reply.hosted.contains(&region.id))?;
         reply.region?.address_of(region.id, endpoint)
     };
     let ports: Vec<String> = session.global.endpoints.iter().filter_map(port).collect();
@@ -97,7 +97,7 @@ fn ports_for(session: &mut Session, region: &Region) -> Result<Vec<String>, Fail
 
 /// What the node at `endpoint` knows of regions; `None` if it does not answer, or if its cluster
 /// was never split.
-pub(crate) fn ask_node(session: &Session, endpoint: &str) -> Option<RegionsReply> {
+pub(crate) fn known_at(session: &Session, endpoint: &str) -> Option<RegionsReply> {
     let mut client = session.connect(endpoint).ok()?;
     client.server()?.region()?;
     client.regions().ok()
@@ -105,7 +105,7 @@ pub(crate) fn ask_node(session: &Session, endpoint: &str) -> Option<RegionsReply
 
 /// The client addresses of all regions on the node of `endpoint`, unless `--region` has chosen one.
 pub(crate) fn ports_of_node(session: &Session, endpoint: &str) -> Vec<String> {
-    let reply = session.global.region.is_none().then(|| ask_node(session, endpoint)).flatten();
+    let reply = session.global.region.is_none().then(|| known_at(session, endpoint)).flatten();
     match reply {
         Some(RegionsReply { region: Some(own), hosted, .. }) => {
             hosted.into_iter().filter_map(|other| own.address_of(other, endpoint)).collect()

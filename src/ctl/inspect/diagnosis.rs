@@ -2,8 +2,8 @@
 
 use crate::cluster::collect::Survey;
 use crate::cluster::logins::{Differences, REPAIR};
-use crate::cluster::look::Look;
-use crate::cluster::regions::ask_node;
+use crate::cluster::region_state::RegionState;
+use crate::cluster::regions::known_at;
 use crate::cluster::session::Session;
 use crate::text::readable::for_stdout;
 use beachdb_base::RegionId;
@@ -20,35 +20,35 @@ pub(crate) fn all_regions(session: &Session, survey: &Survey) -> Option<RegionMa
         .answers()
         .filter(|(_, answer)| answer.status.region.is_some() && session.global.region.is_none());
     let mut map = RegionMap::default();
-    for reply in split.filter_map(|(node, _)| ask_node(session, survey.endpoint(node))) {
+    for reply in split.filter_map(|(node, _)| known_at(session, survey.endpoint(node))) {
         map.extend(reply.map.iter());
     }
     Some(map).filter(|map| map.iter().nth(1).is_some() || !gaps(map).is_empty())
 }
 
 /// What is wrong between the regions.
-pub(crate) fn findings(session: &Session, looks: &[Look]) -> Vec<Finding> {
-    let ask = |look: &Look| {
-        let replies = look
+pub(crate) fn findings(session: &Session, states: &[RegionState]) -> Vec<Finding> {
+    let ask = |state: &RegionState| {
+        let replies = state
             .survey
             .answers()
-            .filter_map(|(node, _)| ask_node(session, look.survey.endpoint(node)));
+            .filter_map(|(node, _)| known_at(session, state.survey.endpoint(node)));
         replies.collect::<Vec<RegionsReply>>()
     };
-    let replies: Vec<RegionsReply> = looks.iter().flat_map(ask).collect();
+    let replies: Vec<RegionsReply> = states.iter().flat_map(ask).collect();
     let own = replies.iter().filter_map(|reply| reply.map.get(reply.region?));
-    let truth: RegionMap = own.collect();
-    let mut found = overlaps(&truth);
-    found.extend(gaps(&looks.iter().map(|look| &look.region).collect()));
-    found.extend(old_addresses(&truth, &replies));
-    found.extend(misplaced_replicas(looks, &replies));
-    found.extend(different_logins(session, looks));
+    let own_records: RegionMap = own.collect();
+    let mut found = overlaps(&own_records);
+    found.extend(gaps(&states.iter().map(|state| &state.region).collect()));
+    found.extend(old_addresses(&own_records, &replies));
+    found.extend(misplaced_replicas(states, &replies));
+    found.extend(different_logins(session, states));
     found
 }
 
-fn different_logins(session: &Session, looks: &[Look]) -> Vec<Finding> {
-    let answering = looks.iter().filter(|look| look.survey.answers().next().is_some());
-    let differences = Differences::among(session, &answering.map(|look| &look.region).collect());
+fn different_logins(session: &Session, states: &[RegionState]) -> Vec<Finding> {
+    let answering = states.iter().filter(|state| state.survey.answers().next().is_some());
+    let differences = Differences::among(session, &answering.map(|state| &state.region).collect());
     let finding = |what: &str, seen: Option<String>, todo: &str| {
         Some(Finding {
             rule: "region_logins_differ",
@@ -150,8 +150,8 @@ fn gaps(map: &RegionMap) -> Vec<Finding> {
     regions.iter().enumerate().filter_map(gap).collect()
 }
 
-/// `truth` has what each region says of itself.
-fn overlaps(truth: &RegionMap) -> Vec<Finding> {
+/// `own_records` has each region's record of itself.
+fn overlaps(own_records: &RegionMap) -> Vec<Finding> {
     let overlap = |pair: &[&Region]| {
         let id = pair[0].id;
         let other = pair[1].id;
@@ -167,10 +167,10 @@ fn overlaps(truth: &RegionMap) -> Vec<Finding> {
             todo: format!("region {id} was restored or recovered from before a split. Repeat beachd restore or beachd recover with --range-end {end}"),
         })
     };
-    truth.by_key().windows(2).filter_map(overlap).collect()
+    own_records.by_key().windows(2).filter_map(overlap).collect()
 }
 
-fn old_addresses(truth: &RegionMap, replies: &[RegionsReply]) -> Vec<Finding> {
+fn old_addresses(own_records: &RegionMap, replies: &[RegionsReply]) -> Vec<Finding> {
     let outdated = |region: &Region| {
         let is_old = |reply: &&RegionsReply| {
             let known = reply
@@ -199,24 +199,24 @@ fn old_addresses(truth: &RegionMap, replies: &[RegionsReply]) -> Vec<Finding> {
             todo: "run beachctl region repair".to_owned(),
         })
     };
-    truth.iter().filter_map(outdated).collect()
+    own_records.iter().filter_map(outdated).collect()
 }
 
 /// Members without a replica, and replicas that are not members.
-fn misplaced_replicas(looks: &[Look], replies: &[RegionsReply]) -> Vec<Finding> {
+fn misplaced_replicas(states: &[RegionState], replies: &[RegionsReply]) -> Vec<Finding> {
     let nodes: BTreeSet<(u64, &[RegionId])> =
         replies.iter().map(|reply| (reply.node.0, &reply.hosted[..])).collect();
     let mut found = Vec::new();
-    for (look, (node, hosted)) in
-        looks.iter().flat_map(|look| nodes.iter().map(move |node| (look, *node)))
+    for (state, (node, hosted)) in
+        states.iter().flat_map(|state| nodes.iter().map(move |node| (state, *node)))
     {
-        let id = look.region.id;
-        let is_member = look.members().iter().any(|member| member.node == node);
+        let id = state.region.id;
+        let is_member = state.members().iter().any(|member| member.node == node);
         let (rule, what, todo) = match (is_member, hosted.contains(&id)) {
             (true, false) => {
                 ("replica_missing", "is a member of", "run beachctl region repair".to_owned())
             }
-            (false, true) if let Some((leader, _)) = look.survey.leader() => (
+            (false, true) if let Some((leader, _)) = state.survey.leader() => (
                 "replica_stray",
                 "is not a member of",
                 format!(

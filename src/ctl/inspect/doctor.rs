@@ -15,7 +15,7 @@ pub use beachdb_doctor::{Finding, Level, rules};
 use super::diagnosis;
 use crate::cli::args::Doctor;
 use crate::cluster::collect::{self, Survey};
-use crate::cluster::look::Look;
+use crate::cluster::region_state::RegionState;
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
 use crate::text::printable;
@@ -75,18 +75,18 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
 /// One report for each region, and one for what is wrong between them.
 fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(), Failure> {
     let begun = Instant::now();
-    let before = Look::at_all(session, map, collect::take);
+    let before = RegionState::collect_all(session, map, collect::take);
     std::thread::sleep(args.window);
-    let mut looks = Look::at_all(session, map, collect::take_with_clients);
-    Look::compare_all(&mut looks, &before, begun.elapsed().as_secs_f64());
-    let between = diagnosis::findings(session, &looks);
+    let mut states = RegionState::collect_all(session, map, collect::take_with_clients);
+    RegionState::compare_all(&mut states, &before, begun.elapsed().as_secs_f64());
+    let between = diagnosis::findings(session, &states);
     let mut text = String::new();
     let mut nodes = Vec::new();
     let mut findings = findings_json(&between);
     // Where the findings are, with the level of each.
     let mut places: Vec<(Level, String)> =
         between.iter().map(|finding| (finding.level, "all regions together".to_owned())).collect();
-    for Look { region, survey } in &looks {
+    for RegionState { region, survey } in &states {
         let mut found = rules::diagnose(survey);
         diagnosis::explain_silence(region, &mut found);
         text += &format!("region {}, {}\n", region.id, report(survey, &found));
@@ -108,7 +108,7 @@ fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(
         false => write!(
             io::stdout(),
             "{text}all {} regions together:\n{}{}",
-            looks.len(),
+            states.len(),
             if between.is_empty() { String::new() } else { findings_text(&between) + "\n" },
             verdict(&places)
         ),

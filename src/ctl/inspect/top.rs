@@ -10,7 +10,7 @@
 use super::diagnosis;
 use crate::cli::args::Top;
 use crate::cluster::collect::{self, Answer, Survey, grouped, time};
-use crate::cluster::look::Look;
+use crate::cluster::region_state::RegionState;
 use crate::cluster::session::Session;
 use crate::process::screen::Screen;
 use crate::text::output::Failure;
@@ -34,12 +34,15 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
     let first = collect::take(session);
     // The regions are those at the start.
     let map = diagnosis::all_regions(session, &first);
-    let look = || match &map {
-        Some(map) => Look::at_all(session, map, collect::take),
-        None => vec![Look { region: Region::whole(), survey: collect::take(session) }],
+    let collect_all = || match &map {
+        Some(map) => RegionState::collect_all(session, map, collect::take),
+        None => vec![RegionState { region: Region::whole(), survey: collect::take(session) }],
     };
-    let mut before =
-        if map.is_some() { look() } else { vec![Look { region: Region::whole(), survey: first }] };
+    let mut before = if map.is_some() {
+        collect_all()
+    } else {
+        vec![RegionState { region: Region::whole(), survey: first }]
+    };
     let mut at = Instant::now();
     loop {
         match &screen {
@@ -47,12 +50,12 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
             Some(_) => {}
             None => std::thread::sleep(args.interval),
         }
-        let mut now = look();
+        let mut now = collect_all();
         let then = Instant::now();
-        Look::compare_all(&mut now, &before, then.duration_since(at).as_secs_f64());
+        RegionState::compare_all(&mut now, &before, then.duration_since(at).as_secs_f64());
         let mut out = io::stdout().lock();
         if session.out.json {
-            for Look { region, survey } in &now {
+            for RegionState { region, survey } in &now {
                 let mut document = document(survey);
                 if map.is_some() {
                     document["region"] = region.id.0.into();
@@ -66,7 +69,7 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
             write!(out, "{}", picture_of_all(&now))?;
         }
         if !live && (args.once || !session.out.json) {
-            return match now.iter().find_map(|look| look.survey.answers().next()) {
+            return match now.iter().find_map(|state| state.survey.answers().next()) {
                 Some(_) => Ok(()),
                 None => Err(Failure::NotServed("no node replied".into())),
             };
@@ -87,13 +90,13 @@ fn frame(picture: &str) -> String {
 
 /// With several regions, only the table of the nodes, with the rows of all regions. `--region`
 /// shows all tables of one.
-fn picture_of_all(looks: &[Look]) -> String {
-    if let [only] = looks {
+fn picture_of_all(states: &[RegionState]) -> String {
+    if let [only] = states {
         return picture(&only.survey);
     }
     let mut rows = Vec::new();
     let mut silent = String::new();
-    for Look { region, survey } in looks {
+    for RegionState { region, survey } in states {
         let mut of_region = nodes(survey).into_iter();
         let head = of_region.next().filter(|_| rows.is_empty());
         rows.extend(head.map(|head| [vec!["REGION".to_owned()], head].concat()));
@@ -101,10 +104,10 @@ fn picture_of_all(looks: &[Look]) -> String {
         let reasons = survey.nodes.iter().filter_map(|node| node.answer.as_ref().err());
         silent.extend(reasons.map(|why| format!("{why}\n")));
     }
-    let seconds = looks.first().map_or(0.0, |look| look.survey.seconds);
+    let seconds = states.first().map_or(0.0, |state| state.survey.seconds);
     format!(
         "{} regions   the last {seconds:.1} s   --region N shows more\n\n{}{silent}",
-        looks.len(),
+        states.len(),
         columns(&rows, 3)
     )
 }

@@ -42,9 +42,9 @@ pub(crate) fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
 
     let mut summary = Summary::new(&prefix, args.limit.into());
     let mut log_bytes = 0;
-    let wanted = KeyRange::new(&prefix, &prefix_end(&prefix).unwrap_or_default());
+    let prefix_range = KeyRange::new(&prefix, &prefix_end(&prefix).unwrap_or_default());
     for (region, range) in regions::chosen(session)? {
-        let Some(range) = range.overlap(&wanted) else { continue };
+        let Some(range) = range.overlap(&prefix_range) else { continue };
         let client = session.regions()?.client(region)?;
         measure(client, &range, &mut summary)?;
         log_bytes += fetch::<Status>(client, Client::status)?.space.map_or(0, |it| it.log_bytes);

@@ -197,8 +197,8 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
         .collect::<Result<_, _>>()?;
     let first = keys.first().map_or(&[][..], Vec::as_slice);
     let snapshot = queries::snapshot(session, mget.snapshot, first, false)?;
-    let wanted: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-    let reply = session.regions()?.multi_get_at(&wanted, snapshot)?;
+    let slices: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
+    let reply = session.regions()?.multi_get_at(&slices, snapshot)?;
     let mut out = BufWriter::new(io::stdout().lock());
     let mut missing = 0;
     for (key, found) in keys.iter().zip(&reply.values) {

@@ -30,7 +30,7 @@ use std::io::{self, Write};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// How often the main thread looks at the lease.
+/// How often the main thread checks the lease.
 const TICK: Duration = Duration::from_millis(50);
 /// How long the process group may outlive its command. A compressor may still be writing the
 /// command's output.

@@ -23,7 +23,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// How often [`Job::stop`] looks whether the group has ended.
+/// How often [`Job::stop`] checks whether the group has ended.
 const STOP_TICK: Duration = Duration::from_millis(10);
 
 /// A running command. Dropping it kills all processes that remain in the group.

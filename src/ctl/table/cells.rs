@@ -8,7 +8,7 @@
 //!   decides this, the file is refused.
 
 use super::csv::Cell;
-use crate::bulk::remarks::{Remarks, excerpt};
+use crate::bulk::warnings::{Warnings, excerpt};
 use crate::cli::table_args::Decimal;
 use std::borrow::Cow;
 
@@ -226,7 +226,7 @@ impl Evidence {
         column_type: ColumnType,
         at: usize,
         name: &str,
-        remarks: &mut Remarks,
+        warnings: &mut Warnings,
     ) {
         let (changes, advice) = match column_type {
             ColumnType::Text | ColumnType::Typed => return,
@@ -237,7 +237,7 @@ impl Evidence {
             ),
         };
         let Some(((line, cell), value)) = &changes.first else { return };
-        remarks.add_many(advice, at, changes.count, || {
+        warnings.add_many(advice, at, changes.count, || {
             let type_name = column_type.name();
             format!("column {name:?}: {cell} in line {line} is stored as the {type_name} {value}")
         });

@@ -1,5 +1,5 @@
 //! The first reading of a CSV file. It checks each row, chooses the type of each column, and
-//! collects the remarks. It refuses a file that has two plausible meanings.
+//! collects the warnings. It refuses a file that has two plausible meanings.
 
 use super::cells::{self, ColumnType, Evidence};
 use super::csv::{self, Cell, KEEP_QUOTES};
@@ -9,7 +9,7 @@ use super::layout::{Layout, same_name};
 use super::parts;
 use super::sheet::{BadRow, Entry, Sheet, total_in};
 use crate::bulk::progress::Progress;
-use crate::bulk::remarks::{Remarks, excerpt};
+use crate::bulk::warnings::{Warnings, excerpt};
 use crate::cli::table_args::{Csv, Decimal};
 use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_client::table::{Part, Table};
@@ -33,20 +33,20 @@ pub fn check<'a>(
     if let Some(unknown) = args.text.iter().find(|name| !has(name)) {
         return Err(format!("--text: {} has no column {unknown:?}", lines.lines.name()));
     }
-    let mut survey = Survey::new(Sheet::new(layout, table, args), args, summary);
+    let mut pass = FirstPass::new(Sheet::new(layout, table, args), args, summary);
     while lines.advance()? {
-        survey.add(lines).map_err(|(line, why)| lines.lines.at_line(line, &why))?;
+        pass.add(lines).map_err(|(line, why)| lines.lines.at_line(line, &why))?;
         progress.follow(&lines.lines);
     }
-    let mut checked = survey.finish().map_err(|(line, why)| lines.lines.at_line(line, &why))?;
-    if let Some(remark) = lines.lines.cut_remark() {
-        checked.summary.remarks.push(remark);
+    let mut checked = pass.finish().map_err(|(line, why)| lines.lines.at_line(line, &why))?;
+    if let Some(warning) = lines.lines.truncation_warning() {
+        checked.summary.warnings.push(warning);
     }
     Ok(checked)
 }
 
 /// What the reading has found so far.
-struct Survey<'a> {
+struct FirstPass<'a> {
     sheet: Sheet<'a>,
     args: &'a Csv,
     /// A record of at most so many bytes is certainly short enough.
@@ -81,9 +81,9 @@ struct Findings {
     total: Option<(u64, String)>,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> FirstPass<'a> {
     fn new(sheet: Sheet<'a>, args: &'a Csv, mut summary: Summary) -> Self {
-        summary.remarks = sheet.layout().remarks.clone();
+        summary.warnings = sheet.layout().warnings.clone();
         let evidence = vec![Evidence::default(); sheet.columns().len()];
         Self {
             args,
@@ -106,7 +106,7 @@ impl<'a> Survey<'a> {
             Entry::Nothing => return Ok(()),
             Entry::Header => {
                 let example = || format!("line {line} repeats the header");
-                summary.remarks.add("such lines are skipped", 0, example);
+                summary.warnings.add("such lines are skipped", 0, example);
                 return Ok(());
             }
             Entry::Row(cells) => cells,
@@ -121,8 +121,8 @@ impl<'a> Survey<'a> {
             let cells = cells.iter().map(|cell| (cell.text.to_owned(), cell.is_quoted));
             self.sample.push((line, cells.collect()));
         }
-        findings.add_key(sheet, &cells, &key, &mut summary.remarks).map_err(at)?;
-        findings.add_cells(sheet, &cells, &mut summary.remarks);
+        findings.add_key(sheet, &cells, &key, &mut summary.warnings).map_err(at)?;
+        findings.add_cells(sheet, &cells, &mut summary.warnings);
         if self.args.quotes.is_none()
             && SEPARATORS_WITHOUT_QUOTES.contains(&sheet.layout().separator)
         {
@@ -188,8 +188,8 @@ impl<'a> Survey<'a> {
             if is_typed {
                 if csv::needs_quotes(&column.name, separator) {
                     let name = &column.name;
-                    let remark = format!("each cell of column {name:?} has its own JSON type");
-                    self.summary.remarks.push(remark + "; to keep the text, use --text");
+                    let warning = format!("each cell of column {name:?} has its own JSON type");
+                    self.summary.warnings.push(warning + "; to keep the text, use --text");
                 }
                 self.sheet.set_type(index, ColumnType::Typed);
             } else if !self.sheet.has_marks || !evidence.has_needless_quotes {
@@ -204,7 +204,7 @@ impl<'a> Survey<'a> {
         for (mark, key) in cells::DECIMALS.into_iter().zip(&mut self.findings.doubtful_keys) {
             key.take().filter(|_| given.or(of_file) != Some(mark)).map_or(Ok(()), Err)?;
         }
-        let remarks = &mut self.summary.remarks;
+        let warnings = &mut self.summary.warnings;
         for index in open {
             let column = &self.sheet.columns()[index];
             let evidence = &self.findings.evidence[index];
@@ -215,12 +215,12 @@ impl<'a> Survey<'a> {
                         format!("use --decimal point, --decimal comma, or --text {name:?}");
                     (line, format!("{cell} in column {name:?} {AMBIGUOUS}; {advice}"))
                 })?;
-            evidence.note_changes(column_type, column.at, name, remarks);
+            evidence.note_changes(column_type, column.at, name, warnings);
             if let (ColumnType::Text, Some((line, cell))) = (column_type, evidence.exception()) {
                 // A cell with digits is a code, such as the postcode 01067, not a missing value.
                 let is_code = cell.contains(|found: char| found.is_ascii_digit());
                 let advice = if is_code { "" } else { "; if that means no value, use --null" };
-                remarks.push(format!(
+                warnings.push(format!(
                     "column {name:?} is text, because line {line} has {cell}{advice}"
                 ));
             }
@@ -239,12 +239,12 @@ impl Findings {
         sheet: &Sheet,
         cells: &[Cell],
         key: &[Part],
-        remarks: &mut Remarks,
+        warnings: &mut Warnings,
     ) -> Result<(), String> {
         let (_, line) = sheet.record();
         for ((column, at), part) in sheet.key_columns().zip(key) {
             let text = cells[at].text;
-            parts::note_change(remarks, line, column, at, text, part)?;
+            parts::note_change(warnings, line, column, at, text, part)?;
             if matches!(part, Part::Int(_))
                 && text.contains(['.', ','])
                 && let [Some(point), Some(_)] =
@@ -260,7 +260,7 @@ impl Findings {
         Ok(())
     }
 
-    fn add_cells(&mut self, sheet: &Sheet, cells: &[Cell], remarks: &mut Remarks) {
+    fn add_cells(&mut self, sheet: &Sheet, cells: &[Cell], warnings: &mut Warnings) {
         let ((_, line), layout) = (sheet.record(), sheet.layout());
         for (column, evidence) in sheet.columns().iter().zip(&mut self.evidence) {
             match sheet.cell(cells, column) {
@@ -280,7 +280,7 @@ impl Findings {
         for (at, (cell, name)) in cells.iter().zip(&layout.names).enumerate() {
             self.has_plain_cell |= !cell.is_quoted && !cell.text.is_empty();
             if joins_rows(layout, cell) {
-                remarks.add(KEEP_QUOTES, 0, || {
+                warnings.add(KEEP_QUOTES, 0, || {
                     format!("a quote in line {line} joins several lines to {}", excerpt(cell.text))
                 });
             }
@@ -294,10 +294,10 @@ impl Findings {
                 let trimmed =
                     if cell.is_quoted { cell.written } else { cell.written.trim_matches(' ') };
                 if trimmed.len() != cell.written.len() {
-                    remarks.add("spaces around a cell are kept only within quotes", at, changed);
+                    warnings.add("spaces around a cell are kept only within quotes", at, changed);
                 }
                 if trimmed.len() != cell.text.len() {
-                    remarks.add("to keep the apostrophe before a formula, double it", at, changed);
+                    warnings.add("to keep the apostrophe before a formula, double it", at, changed);
                 }
             }
         }

@@ -2,8 +2,8 @@
 
 use super::input::Lines;
 use super::print;
-use crate::bulk::remarks::Remarks;
 use crate::bulk::repeats::RepeatedKeys;
+use crate::bulk::warnings::Warnings;
 use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_client::table::{Row, Table, TableError};
 
@@ -42,13 +42,13 @@ pub struct Summary {
     rows: u64,
     keys: Option<RepeatedKeys>,
     /// What the user may not expect.
-    pub remarks: Remarks,
+    pub warnings: Warnings,
 }
 
 impl Summary {
     /// With `keeps_last`, rows may have the same key.
     pub fn new(keeps_last: bool) -> Self {
-        Self { rows: 0, keys: RepeatedKeys::unless(keeps_last), remarks: Remarks::default() }
+        Self { rows: 0, keys: RepeatedKeys::unless(keeps_last), warnings: Warnings::default() }
     }
 
     /// Counts a valid row, and returns whether it belongs to the sample.
@@ -81,7 +81,7 @@ pub struct Checked<'a> {
     pub columns: Vec<(String, String)>,
     /// The first rows.
     pub sample: Vec<FileRow>,
-    /// The number of rows, and the remarks.
+    /// The number of rows, and the warnings.
     pub summary: Summary,
 }
 

@@ -4,7 +4,7 @@ use crate::bulk::input::Input;
 use crate::text::text_lines::TextLines;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
-/// Longest row of a file. It leaves room for doubled quotes, and for the escapes of a key.
+/// Longest row of a file. It allows for doubled quotes, and for the escapes of a key.
 pub const MAX_ROW_BYTES: usize = 2 * MAX_VALUE_BYTES + 6 * MAX_KEY_BYTES;
 
 /// The lines of an [`Input`].

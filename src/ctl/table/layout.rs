@@ -7,7 +7,7 @@ use super::cells;
 use super::csv::{self, Cell};
 use super::input::Lines;
 use crate::bulk::input::Input;
-use crate::bulk::remarks::{Remarks, excerpt};
+use crate::bulk::warnings::{Warnings, excerpt};
 use crate::cli::table_args::{Csv, HEAD_LINES, Quotes};
 use beachdb_client::table::Table;
 use std::cmp::Reverse;
@@ -40,7 +40,7 @@ pub struct Layout {
     /// The cells that each row must have. Columns after them have no name in the header.
     pub width: usize,
     /// The lines that are skipped, and doubts about the header.
-    pub remarks: Remarks,
+    pub warnings: Warnings,
 }
 
 /// A record near the top of the file, as one separator splits it.
@@ -261,7 +261,7 @@ impl Head<'_> {
                     "both line {one} and line {line} could be the header; use --header-line"
                 ));
             }
-            layout.remarks.push(format!(
+            layout.warnings.push(format!(
                 "line {line} also names the key, and is loaded as a row; if it is the header, use --header-line {line}"
             ));
         }
@@ -327,10 +327,10 @@ impl Head<'_> {
 
     /// The layout of a file whose header, or whose first row, is `top`.
     fn layout(&self, top: &Candidate, is_header: bool, names: &[String]) -> Result<Layout, String> {
-        let mut remarks = Remarks::default();
+        let mut warnings = Warnings::default();
         let title = self.lines[..top.line].iter();
         for line in title.filter(|line| !line.trim_matches([top.separator, ' ']).is_empty()) {
-            remarks.add("if that is wrong, use --header-line", 0, || {
+            warnings.add("if that is wrong, use --header-line", 0, || {
                 let header = top.line + 1;
                 let line = excerpt(line);
                 format!("the lines above line {header} are skipped, such as {line}")
@@ -348,7 +348,7 @@ impl Head<'_> {
             first_row_line: 1 + if is_header { top.end } else { top.line } as u64,
             names: self.column_names(names, has_marks && self.args.columns.is_empty())?,
             width: width(names),
-            remarks,
+            warnings,
         })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The file is read twice, apart from its first lines. The first reading finds the types, the
-//!   errors, and the remarks. The second one only encodes and sends the rows.
+//!   errors, and the warnings. The second one only encodes and sends the rows.
 //! - Nothing is written if any row is invalid, unless the file changes between the two readings.
 
 use super::format::{Checked, FileRow, Format, Summary};
@@ -15,7 +15,7 @@ use crate::bulk::chunks::Source;
 use crate::bulk::input::Input;
 use crate::bulk::load::{Mode, refused};
 use crate::bulk::progress::Progress;
-use crate::bulk::remarks::{self};
+use crate::bulk::warnings::{self};
 use crate::cli::table_args::{Csv, Load};
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
@@ -30,7 +30,7 @@ pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     let table = Table::open(session.regions()?, &args.name)?;
     let input = Input::open(&args.file, args.encoded.decoding(false)).map_err(refused)?;
     let checked = check(&input, &table, args).map_err(refused)?;
-    remarks::print(&checked.summary.remarks.lines());
+    warnings::print(&checked.summary.warnings.lines());
     if args.dry_run {
         return print_dry_run(&checked, &table, session.out.json);
     }
@@ -75,7 +75,7 @@ pub fn check<'a>(input: &Input, table: &'a Table, args: &'a Load) -> Result<Chec
     };
     checked.summary.check_keys(&input.name)?;
     if checked.summary.rows() == 0 {
-        checked.summary.remarks.push("the file has no rows".to_owned());
+        checked.summary.warnings.push("the file has no rows".to_owned());
     }
     Ok(checked)
 }

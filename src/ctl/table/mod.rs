@@ -1,8 +1,8 @@
 //! table create, list, describe, drop; and the commands for one row: put, set, get, del.
 //!
 //! ```text
-//!   file ─► input ─► layout ─► survey ─► sheet ─┬─► load ─► batches
-//!             └──────────────► ndjson ──────────┘
+//!   file ─► input ─► layout ─► first_pass ─► sheet ─┬─► load ─► batches
+//!             └────────────────► ndjson ────────────┘
 //!   rows ─► print ─► columns, CSV, NDJSON
 //! ```
 

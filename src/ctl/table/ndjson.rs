@@ -8,7 +8,7 @@ use super::parts;
 use super::print::ColumnNames;
 use crate::bulk::input::Input;
 use crate::bulk::progress::Progress;
-use crate::bulk::remarks::{Remarks, excerpt};
+use crate::bulk::warnings::{Warnings, excerpt};
 use beachdb_client::table::{KeyColumn, Row, Table};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,7 @@ pub fn check<'a>(
     let mut names = ColumnNames::default();
     let mut sample = Vec::new();
     let mut types: BTreeMap<String, BTreeSet<&'static str>> = BTreeMap::new();
-    while let Some(row) = format.read(lines, &mut encoded, &mut summary.remarks)? {
+    while let Some(row) = format.read(lines, &mut encoded, &mut summary.warnings)? {
         encoded.check_length().map_err(|why| lines.lines.at(&why))?;
         if summary.add(encoded.line, &encoded.key, &encoded.value)? {
             sample.push(encoded.clone());
@@ -83,12 +83,12 @@ impl Ndjson<'_> {
         &self,
         lines: &mut Lines,
         encoded: &mut FileRow,
-        remarks: &mut Remarks,
+        warnings: &mut Warnings,
     ) -> Result<Option<Row>, String> {
         while lines.advance()? {
             if !lines.text().trim().is_empty() {
                 encoded.line = lines.lines.number();
-                let row = self.encode(lines.text(), encoded, remarks);
+                let row = self.encode(lines.text(), encoded, warnings);
                 return row.map(Some).map_err(|why| lines.lines.at(&why));
             }
         }
@@ -99,7 +99,7 @@ impl Ndjson<'_> {
         &self,
         line: &str,
         encoded: &mut FileRow,
-        remarks: &mut Remarks,
+        warnings: &mut Warnings,
     ) -> Result<Row, String> {
         let mut row: Row =
             serde_json::from_str(line).map_err(|error| not_an_object(line, &error))?;
@@ -107,7 +107,7 @@ impl Ndjson<'_> {
         for (at, column) in self.0.key().iter().enumerate() {
             let written = take_part(&mut row, column)?;
             key.push(parts::from_text(column, &written)?);
-            parts::note_change(remarks, encoded.line, column, at, &written, &key[at])?;
+            parts::note_change(warnings, encoded.line, column, at, &written, &key[at])?;
         }
         encoded.key = self.0.encode_key(&key).map_err(|e| e.to_string())?;
         encoded.value.clear();
@@ -142,6 +142,6 @@ fn not_an_object(line: &str, error: &serde_json::Error) -> String {
 
 impl Format for Ndjson<'_> {
     fn next_row(&mut self, lines: &mut Lines, row: &mut FileRow) -> Result<bool, String> {
-        Ok(self.read(lines, row, &mut Remarks::default())?.is_some())
+        Ok(self.read(lines, row, &mut Warnings::default())?.is_some())
     }
 }

@@ -1,6 +1,6 @@
 //! The parts of a key, from and to text. Only the type `bytes` has escapes.
 
-use crate::bulk::remarks::{Remarks, excerpt};
+use crate::bulk::warnings::{Warnings, excerpt};
 use crate::text::bytes::show;
 use crate::text::output::Failure;
 use beachdb_client::table::{KeyColumn, Part, PartType, Table};
@@ -49,7 +49,7 @@ pub fn to_json(part: &Part) -> Box<RawValue> {
 /// Reports a part of a key that is not stored as the file has written it. Fails if its backslashes
 /// may not be meant as escapes.
 pub fn note_change(
-    remarks: &mut Remarks,
+    warnings: &mut Warnings,
     line: u64,
     column: &KeyColumn,
     at: usize,
@@ -70,7 +70,7 @@ pub fn note_change(
         }
         _ => return Ok(()),
     }
-    remarks.add("to keep the text, use a key of the type text", at, || {
+    warnings.add("to keep the text, use a key of the type text", at, || {
         let name = &column.name;
         let written = excerpt(written);
         format!("the key's part {name:?}: {written} in line {line} is stored as {}", shown(part))

@@ -159,8 +159,8 @@ impl<'a> Sheet<'a> {
         Ok((key, encoded))
     }
 
-    /// Reads `1.000` as 1000, because nothing else is a whole number. The survey checks that the
-    /// file's decimal mark agrees.
+    /// Reads `1.000` as 1000, because nothing else is a whole number. The first pass checks that
+    /// the file's decimal mark agrees.
     fn part(&self, column: &KeyColumn, cell: Cell) -> Result<Part, String> {
         if cell.text.is_empty() && !cell.is_quoted {
             return Err(format!("the key's part {:?} is empty", column.name));

@@ -16,7 +16,7 @@ struct Line {
     load: Load,
 }
 
-/// The first rows of a file, and all remarks.
+/// The first rows of a file, and all warnings.
 fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, String), String> {
     let table = Table::new("t", key.split(',').map(|part| part.parse().unwrap())).unwrap();
     let args = Line::parse_from(["load", "t"].into_iter().chain(options.split_whitespace())).load;
@@ -34,18 +34,18 @@ fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, Stri
         count += 1;
     }
     assert_eq!(count as u64, summary.rows());
-    Ok((rows, summary.remarks.lines().join("\n")))
+    Ok((rows, summary.warnings.lines().join("\n")))
 }
 
-/// The values of column `v` in a file with semicolons, and all remarks.
+/// The values of column `v` in a file with semicolons, and all warnings.
 fn column(cells: &[&str], options: &str) -> Result<(String, String), String> {
     let rows = cells.iter().enumerate().map(|(n, cell)| format!("{n};{cell}\n"));
     let file = format!("k;v\n{}", rows.collect::<String>());
-    let (rows, remarks) = read_with("k:int", file.as_bytes(), options)?;
+    let (rows, warnings) = read_with("k:int", file.as_bytes(), options)?;
     let value = |row: &String| {
         row.split_once("\"v\": ").map_or("-", |(_, v)| v.trim_end_matches('}')).to_owned()
     };
-    Ok((rows.iter().map(value).collect::<Vec<_>>().join(" "), remarks))
+    Ok((rows.iter().map(value).collect::<Vec<_>>().join(" "), warnings))
 }
 
 const KEY: &str = "station,at:int";
@@ -144,8 +144,8 @@ fn column_is_converted_whole_or_not_at_all() {
     ] {
         assert_eq!(column(cells, options).unwrap().0, values, "{cells:?}");
     }
-    let (_, remarks) = column(&["1", "n/a"], "").unwrap();
-    assert!(remarks.contains("\"v\" is text, because line 3 has \"n/a\""), "{remarks}");
+    let (_, warnings) = column(&["1", "n/a"], "").unwrap();
+    assert!(warnings.contains("\"v\" is text, because line 3 has \"n/a\""), "{warnings}");
     for cell in ["1,234", "1.234"] {
         let why = column(&["7", cell], "").unwrap_err();
         assert!(
@@ -345,7 +345,7 @@ fn doubtful_layout_needs_an_option() {
 
 #[test]
 fn surprises_are_reported() {
-    for (file, remark) in [
+    for (file, warning) in [
         ("Report\nk,v\na,1\n", "the lines above line 2 are skipped"),
         ("k,v\na,1\nK,V\nb,2\n", "line 3 repeats the header"),
         ("k,v\na,1\n\"k\",\"v\"\nb,2\n", "line 3 repeats the header"),
@@ -357,15 +357,15 @@ fn surprises_are_reported() {
         ("Sales 2024\n\nk,v\na,1\n", "are skipped, such as \"Sales 2024\""),
         ("k,v\na,1\nb,k\n", "line 3 also names the key, and is loaded as a row"),
     ] {
-        let (_, remarks) = read_with("k", file.as_bytes(), "").unwrap();
-        assert!(remarks.contains(remark), "{file}: {remarks}");
+        let (_, warnings) = read_with("k", file.as_bytes(), "").unwrap();
+        assert!(warnings.contains(warning), "{file}: {warnings}");
     }
     assert_eq!(read_with(KEY, FILE.as_bytes(), "").unwrap().1, "");
 }
 
 #[test]
 fn changed_cells_are_reported_with_an_example() {
-    for (key, file, remark) in [
+    for (key, file, warning) in [
         ("k", "k,v\na,1\nb,.5\n", r#"".5" in line 3 is stored as the number 0.5"#),
         ("k", "k,v\na,1'000\n", "stored as the number 1000"),
         ("k", "k,v\na,−1\n", "stored as the number -1"),
@@ -377,8 +377,8 @@ fn changed_cells_are_reported_with_an_example() {
         ("k:int", "k\n+47\n-0\n1.0\n1'000\n", "is stored as 47 (4 such cases)"),
         ("k:int", "{\"k\": \"007\"}\n", r#""007" in line 1 is stored as 7"#),
     ] {
-        let (_, remarks) = read_with(key, file.as_bytes(), "").unwrap();
-        assert!(remarks.contains(remark) && !remarks.contains('\n'), "{file}: {remarks}");
+        let (_, warnings) = read_with(key, file.as_bytes(), "").unwrap();
+        assert!(warnings.contains(warning) && !warnings.contains('\n'), "{file}: {warnings}");
     }
     let unchanged = "k,n,id,day,t\n0,1.10,123456789012345678901,01/02/2024,\" x\"\n\
                      -10,9007199254740993,007,NULL,TRUE?\n";

@@ -151,7 +151,7 @@ impl Failure {
     }
 }
 
-/// What to look at when no server took the request.
+/// What to check when no server took the request.
 fn what_helps(cause: &str) -> &'static str {
     if error_texts::is_tls_failure(cause) {
         "for TLS, set --tls-ca to the CA of the server's certificate, and --tls-cert and --tls-key to those of the client. Without these options, \

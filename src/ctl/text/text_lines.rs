@@ -201,7 +201,7 @@ impl TextLines {
     }
 
     /// What to tell the user if the file may be a part of one.
-    pub fn cut_remark(&self) -> Option<String> {
+    pub fn truncation_warning(&self) -> Option<String> {
         let line = self.is_cut().then_some(self.number)?;
         Some(format!(
             "line {line}, the last one, does not end with a newline; check that the file is complete"

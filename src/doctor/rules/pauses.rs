@@ -14,7 +14,7 @@ pub(super) fn stood_still(survey: &Survey, node: u64, answer: &Answer) -> Option
         return None;
     }
 
-    // A node that was paused during the first look has no counters to compare.
+    // A node that was paused during the first survey has no counters to compare.
     let has_grown =
         survey.seconds > 0.0 && answer.grown(|stats| Some(stats.tally.as_ref()?.stood_still)) > 0;
     let level = if has_grown || is_resuming(answer) { Level::Soon } else { Level::Note };

@@ -109,14 +109,14 @@ fn percentile(answer: &Answer) -> Option<(String, u64)> {
     if last_syncs(answer).filter(|sync| sync.is_large).count() >= MOST {
         return None;
     }
-    let syncs = answer.stage_of_late(Stage::Sync);
+    let syncs = answer.recent_stage(Stage::Sync);
     let (name, part) = match syncs.count() {
         ..SYNCS => return None,
         SYNCS..SYNCS_FOR_P99 => ("p90", 0.9),
         _ => ("p99", 0.99),
     };
     let ns = syncs.quantile(part)?;
-    if answer.has_late(Stage::Sync) {
+    if answer.has_recent_samples(Stage::Sync) {
         return Some((name.to_owned(), ns));
     }
     // The window has few writes, so the percentile is older. Its slow syncs may be over.

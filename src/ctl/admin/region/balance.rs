@@ -17,7 +17,7 @@ const LEAST_GAIN: f64 = 0.01;
 
 /// A region that has a leader.
 #[derive(Clone, PartialEq, Debug)]
-struct Led {
+struct RegionLoad {
     region: RegionId,
     leader: u64,
     /// The voters that answer.
@@ -26,21 +26,21 @@ struct Led {
 }
 
 pub(super) fn run(session: &mut Session, args: &Balance) -> Result<(), Failure> {
-    let looks = measure(session)?;
-    let led = looks.iter().filter_map(|look| {
+    let states = measure(session)?;
+    let loads = states.iter().filter_map(|state| {
         let voters =
-            look.members().iter().filter(|member| member.is_voter() && look.has_replica(member));
+            state.members().iter().filter(|member| member.is_voter() && state.has_replica(member));
         let voters = voters.map(|voter| voter.node).collect();
-        Some(Led {
-            region: look.region.id,
-            leader: look.survey.leader()?.0,
+        Some(RegionLoad {
+            region: state.region.id,
+            leader: state.survey.leader()?.0,
             voters,
-            writes_per_s: look.writes_per_s(),
+            writes_per_s: state.writes_per_s(),
         })
     });
-    let before: Vec<Led> = led.collect();
+    let before: Vec<RegionLoad> = loads.collect();
     let after = balanced(before.clone());
-    for (Led { region, leader: from, .. }, Led { leader: to, .. }) in
+    for (RegionLoad { region, leader: from, .. }, RegionLoad { leader: to, .. }) in
         before.iter().zip(&after).filter(|(a, b)| a != b)
     {
         if args.yes {
@@ -67,22 +67,22 @@ pub(super) fn run(session: &mut Session, args: &Balance) -> Result<(), Failure> 
 
 /// Half of a region's load is its share of the writes, and half is the same for all, so that idle
 /// regions are spread, too.
-fn balanced(mut regions: Vec<Led>) -> Vec<Led> {
+fn balanced(mut regions: Vec<RegionLoad>) -> Vec<RegionLoad> {
     let count = regions.len() as f64;
-    let writes = regions.iter().map(|led| led.writes_per_s).sum::<f64>();
-    let load = |led: &Led| {
-        (1.0 / count + if writes > 0.0 { led.writes_per_s / writes } else { 1.0 / count }) / 2.0
+    let writes = regions.iter().map(|entry| entry.writes_per_s).sum::<f64>();
+    let load = |entry: &RegionLoad| {
+        (1.0 / count + if writes > 0.0 { entry.writes_per_s / writes } else { 1.0 / count }) / 2.0
     };
     loop {
         let mut of_nodes: BTreeMap<u64, f64> = BTreeMap::new();
-        regions.iter().for_each(|led| *of_nodes.entry(led.leader).or_default() += load(led));
+        regions.iter().for_each(|entry| *of_nodes.entry(entry.leader).or_default() += load(entry));
         let of = |node: u64| of_nodes.get(&node).copied().unwrap_or_default();
         let transfers = regions
             .iter()
             .enumerate()
-            .flat_map(|(at, led)| led.voters.iter().map(move |to| (at, led, *to)));
-        let gains = transfers.map(|(at, led, to)| {
-            (load(led).min(of(led.leader) - of(to) - load(led)), -of(to), at, to)
+            .flat_map(|(at, entry)| entry.voters.iter().map(move |to| (at, entry, *to)));
+        let gains = transfers.map(|(at, entry, to)| {
+            (load(entry).min(of(entry.leader) - of(to) - load(entry)), -of(to), at, to)
         });
         let best = gains
             .filter(|(gain, ..)| *gain > LEAST_GAIN)
@@ -97,13 +97,13 @@ mod tests {
     use super::*;
 
     fn leaders(regions: &[(u64, &[u64], f64)]) -> Vec<u64> {
-        let led = (1..).zip(regions).map(|(id, &(leader, voters, writes_per_s))| Led {
+        let entry = (1..).zip(regions).map(|(id, &(leader, voters, writes_per_s))| RegionLoad {
             region: RegionId(id),
             leader,
             voters: voters.to_vec(),
             writes_per_s,
         });
-        balanced(led.collect()).iter().map(|led| led.leader).collect()
+        balanced(entry.collect()).iter().map(|entry| entry.leader).collect()
     }
 
     #[test]

@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
 use crate::cluster::collect::{self, grouped};
-use crate::cluster::look::Look;
+use crate::cluster::region_state::RegionState;
 use crate::cluster::regions::{discover, find};
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, table};
@@ -17,39 +17,39 @@ use std::time::{Duration, Instant};
 /// How long writes are counted.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Looks at all regions twice, so that their load is known.
-pub(super) fn measure(session: &mut Session) -> Result<Vec<Look>, Failure> {
+/// Queries all regions twice, so that their load is known.
+pub(super) fn measure(session: &mut Session) -> Result<Vec<RegionState>, Failure> {
     let mut map = discover(session)?;
     let home = session.regions()?.home();
     map.learn(&find(session, home)?);
-    let before = Look::at_all(session, &map, collect::take);
+    let before = RegionState::collect_all(session, &map, collect::take);
     let begun = Instant::now();
     std::thread::sleep(WINDOW);
     let seconds = begun.elapsed().as_secs_f64();
-    let mut looks = Look::at_all(session, &map, collect::take);
-    Look::compare_all(&mut looks, &before, seconds);
-    Ok(looks)
+    let mut states = RegionState::collect_all(session, &map, collect::take);
+    RegionState::compare_all(&mut states, &before, seconds);
+    Ok(states)
 }
 
 pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
-    let looks = measure(session)?;
+    let states = measure(session)?;
     let mut rows = vec![
         ["REGION", "FROM", "TO", "LEADER", "MEMBERS", "SIZE", "WRITES/S"]
             .map(str::to_owned)
             .to_vec(),
     ];
     let mut problems = Vec::new();
-    for look in &looks {
-        let region = &look.region;
-        let leader = look.survey.leader().map(|(node, _)| node);
-        let members: Vec<u64> = look.members().iter().map(|member| member.node).collect();
-        let missing = look.members().iter().filter(|member| !look.has_replica(member));
+    for state in &states {
+        let region = &state.region;
+        let leader = state.survey.leader().map(|(node, _)| node);
+        let members: Vec<u64> = state.members().iter().map(|member| member.node).collect();
+        let missing = state.members().iter().filter(|member| !state.has_replica(member));
         let missing: Vec<u64> = missing.map(|member| member.node).collect();
-        let engine = look.survey.best().map(|best| &best.stats.engine);
+        let engine = state.survey.best().map(|best| &best.stats.engine);
         let bytes = engine
             .and_then(|engine| Some(engine.table_bytes? + engine.memtable_bytes?))
             .unwrap_or(0);
-        let writes = look.writes_per_s().round() as u64;
+        let writes = state.writes_per_s().round() as u64;
         problems.extend(
             leader.is_none().then(|| format!("region {} has no leader that answers", region.id)),
         );

@@ -15,8 +15,8 @@ use crate::cli::args::Replace;
 use crate::cli::options::Wait;
 use crate::cli::region_args::{Add, Move};
 use crate::cluster::collect;
-use crate::cluster::look::Look;
-use crate::cluster::regions::{announce, ask_node, discover, find, finish, is_for_all};
+use crate::cluster::region_state::RegionState;
+use crate::cluster::regions::{announce, discover, find, finish, is_for_all, known_at};
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
 use crate::text::printable;
@@ -27,7 +27,7 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// How long a new replica has to open its ports, and a removed one to notice that it has no leader.
-pub(super) const REPLICA_PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const REPLICA_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// A working replica on a node, from whose addresses those of the node's other regions follow.
@@ -39,14 +39,14 @@ pub(super) struct Anchor {
 
 impl Anchor {
     /// One on `node`, of another region than `except`.
-    pub fn find(looks: &[Look], node: NodeId, except: RegionId) -> Option<Self> {
-        looks.iter().filter(|look| look.region.id != except).find_map(|look| {
-            let member = look
+    pub fn find(states: &[RegionState], node: NodeId, except: RegionId) -> Option<Self> {
+        states.iter().filter(|state| state.region.id != except).find_map(|state| {
+            let member = state
                 .members()
                 .iter()
-                .find(|member| member.node == node.0 && look.has_replica(member))?;
+                .find(|member| member.node == node.0 && state.has_replica(member))?;
             Some(Self {
-                region: look.region.id,
+                region: state.region.id,
                 client_address: member.client_address.clone(),
                 peer_address: member.peer_address.clone(),
             })
@@ -71,7 +71,7 @@ impl Anchor {
         let peer_address = moved(&self.peer_address)?;
         let mut anchor = session.connect(&self.client_address)?;
         anchor.change_regions(RegionRequest::Host(region))?;
-        let until = Instant::now() + REPLICA_PATIENCE;
+        let until = Instant::now() + REPLICA_TIMEOUT;
         loop {
             match status_at(session, &client_address) {
                 Err(_) if Instant::now() < until => std::thread::sleep(PAUSE),
@@ -86,32 +86,32 @@ pub(super) fn status_at(session: &Session, address: &str) -> Result<Document<Sta
     printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATUS is {why}")))
 }
 
-pub(super) fn look_at_all(session: &mut Session) -> Result<Vec<Look>, Failure> {
-    discover(session).map(|map| Look::at_all(session, &map, collect::take))
+pub(super) fn collect_states(session: &mut Session) -> Result<Vec<RegionState>, Failure> {
+    discover(session).map(|map| RegionState::collect_all(session, &map, collect::take))
 }
 
 /// All regions, and a session for the one that is to change.
-fn enter(session: &mut Session, id: RegionId) -> Result<(Vec<Look>, Session), Failure> {
+fn enter(session: &mut Session, id: RegionId) -> Result<(Vec<RegionState>, Session), Failure> {
     if !session.regions()?.is_split() {
         return Err(Failure::Failed(
             "this cluster has one region; use beachctl member add, promote, and remove".into(),
         ));
     }
-    let looks = look_at_all(session)?;
+    let states = collect_states(session)?;
     let endpoints = find(session, id)?.endpoints();
-    Ok((looks, session.at(id, endpoints)))
+    Ok((states, session.at(id, endpoints)))
 }
 
 /// Makes a node a voter of the region whose `members` these are, by the steps that are missing.
 fn give_replica(
     there: &mut Session,
-    looks: &[Look],
+    states: &[RegionState],
     members: &MembersStatus,
     args: &Add,
 ) -> Result<(), Failure> {
     let id = RegionId(args.region);
     let to = NodeId(args.to);
-    let peer = match (&args.peer, Anchor::find(looks, to, id)) {
+    let peer = match (&args.peer, Anchor::find(states, to, id)) {
         _ if members.member(to.0).is_some() => None,
         (Some(peer), _) => Some(peer.clone()),
         (None, Some(anchor)) => Some(anchor.host(there, id)?.0),
@@ -130,9 +130,9 @@ fn give_replica(
 pub(super) fn add(session: &mut Session, args: &Add) -> Result<(), Failure> {
     let id = RegionId(args.region);
     let to = args.to;
-    let (looks, mut there) = enter(session, id)?;
+    let (states, mut there) = enter(session, id)?;
     let members = members_of_leader(&mut there, id)?;
-    give_replica(&mut there, &looks, &members, args)?;
+    give_replica(&mut there, &states, &members, args)?;
     let failed = announce(&mut there, &[id])?;
     let text = format!("OK node {to} is a voter of region {id}");
     session.out.line(&text, &json!({"region": id, "to": to})).map_err(Failure::after_write)?;
@@ -147,7 +147,7 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
     if from == to {
         return Err(Failure::Usage("--from and --to name the same node".into()));
     }
-    let (looks, mut there) = enter(session, id)?;
+    let (states, mut there) = enter(session, id)?;
     let there = &mut there;
     let before = members_of_leader(there, id)?;
     let address_of_old = before.member(from.0).map(|old| old.client_address.clone());
@@ -163,7 +163,7 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
              interrupted move, add --finish"
         )));
     }
-    give_replica(there, &looks, &before, &args.new)?;
+    give_replica(there, &states, &before, &args.new)?;
     if address_of_old.is_some() {
         if members_of_leader(there, id)?.leader == Some(from.0) {
             eprintln!("beachctl: transferring leadership to node {to}");
@@ -181,8 +181,8 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
         &mut session.at(id, leader.into_iter().chain(there.global.endpoints.clone()).collect());
     let mut failed = announce(session, &[id])?;
     let by_anchor = || {
-        Anchor::find(&looks, from, id).and_then(|anchor| {
-            let hosted = ask_node(session, &anchor.client_address)?.hosted;
+        Anchor::find(&states, from, id).and_then(|anchor| {
+            let hosted = known_at(session, &anchor.client_address)?.hosted;
             anchor.region.address_of(id, &anchor.client_address).filter(|_| hosted.contains(&id))
         })
     };
@@ -195,7 +195,7 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
             "node {from} has not deleted its old replica: {}",
             failure.message().unwrap_or_default()
         )),
-        None if Anchor::find(&looks, from, id).is_some() => {}
+        None if Anchor::find(&states, from, id).is_some() => {}
         None => eprintln!(
             "beachctl: warning: node {from} cannot be found, so it may still have the files of its old replica"
         ),
@@ -213,7 +213,7 @@ pub(super) fn members_of_leader(
     there: &mut Session,
     region: RegionId,
 ) -> Result<Document<MembersStatus>, Failure> {
-    let until = Instant::now() + REPLICA_PATIENCE;
+    let until = Instant::now() + REPLICA_TIMEOUT;
     loop {
         let document = members(there)?;
         if document.is_from_leader() && document.committed {
@@ -245,16 +245,16 @@ pub(super) fn drop_replica(
         return Err(Failure::Failed(format!("the replica at {address} is not the expected one")));
     };
     let mut replica = session.connect(address)?;
-    replica.set_timeout(REPLICA_PATIENCE);
+    replica.set_timeout(REPLICA_TIMEOUT);
     Ok(replica.change_regions(RegionRequest::Drop(incarnation)).map(drop)?)
 }
 
 /// `region repair`.
 pub(super) fn repair(session: &mut Session, wait: Wait) -> Result<(), Failure> {
     introduce_endpoints(session)?;
-    let looks = look_at_all(session)?;
-    let (replicas, mut failed) = rebuild(session, &looks, None, wait);
-    let all: Vec<RegionId> = looks.iter().map(|look| look.region.id).collect();
+    let states = collect_states(session)?;
+    let (replicas, mut failed) = rebuild(session, &states, None, wait);
+    let all: Vec<RegionId> = states.iter().map(|state| state.region.id).collect();
     failed.extend(announce(session, &all)?);
     let text = format!("OK replicas rebuilt: {replicas}; regions: {}", all.len());
     session
@@ -268,7 +268,7 @@ pub(super) fn repair(session: &mut Session, wait: Wait) -> Result<(), Failure> {
 /// each endpoint the addresses of the others, if it has none and they belong to the same cluster.
 fn introduce_endpoints(session: &Session) -> Result<(), Failure> {
     let describe = |endpoint| {
-        let reply = ask_node(session, endpoint)?;
+        let reply = known_at(session, endpoint)?;
         let status = status_at(session, endpoint).ok()?;
         let own = reply.map.get(reply.region?)?.clone();
         let cluster = own.id.first_name(status.cluster.as_ref()?).to_owned();
@@ -297,39 +297,42 @@ pub(crate) fn replace_in_others(
     if !is_for_all(session)? {
         return Ok(());
     }
-    let looks = look_at_all(session)?;
-    let (_, mut failed) = rebuild(session, &looks, Some(node), wait);
-    failed.extend(announce(session, &looks.iter().map(|look| look.region.id).collect::<Vec<_>>())?);
+    let states = collect_states(session)?;
+    let (_, mut failed) = rebuild(session, &states, Some(node), wait);
+    failed.extend(announce(
+        session,
+        &states.iter().map(|state| state.region.id).collect::<Vec<_>>(),
+    )?);
     finish(&failed, "run beachctl region repair when the cause is gone")
 }
 
 /// Replaces the members whose replicas are missing. Returns their number, and what has failed.
-/// With `only`, it looks at that node alone, and also finishes its interrupted replacements.
+/// With `only`, it handles that node alone, and also finishes its interrupted replacements.
 fn rebuild(
     session: &Session,
-    looks: &[Look],
+    states: &[RegionState],
     only: Option<NodeId>,
     wait: Wait,
 ) -> (usize, Vec<String>) {
     let mut rebuilt = 0;
     let mut failed = Vec::new();
-    for look in looks {
-        for member in look.members() {
-            let id = look.region.id;
+    for state in states {
+        for member in state.members() {
+            let id = state.region.id;
             let node = NodeId(member.node);
-            let is_well = look.has_replica(member) && member.is_voter();
+            let is_well = state.has_replica(member) && member.is_voter();
             if is_well || only.is_some_and(|only| only != node) {
                 continue;
-            } else if look.has_replica(member) && only.is_some() {
-                let there = &mut session.at(id, look.region.endpoints());
+            } else if state.has_replica(member) && only.is_some() {
+                let there = &mut session.at(id, state.region.endpoints());
                 let error = make_voter(there, &Replace { node: node.0, peer: None, wait }).err();
                 let why = error.map(|failure| failure.message().unwrap_or_default());
                 failed.extend(why.map(|why| format!("region {id}, node {node}: {why}")));
                 continue;
-            } else if look.has_replica(member) {
+            } else if state.has_replica(member) {
                 failed.push(format!("region {id}: node {node} is still a learner; run beachctl region add {id} --to {node}"));
                 continue;
-            } else if look.survey.leader().is_none() {
+            } else if state.survey.leader().is_none() {
                 // The node may be about to create its replica by a split, and an empty one would
                 // take its place.
                 failed.push(format!(
@@ -337,7 +340,7 @@ fn rebuild(
                 ));
                 continue;
             }
-            let Some(anchor) = Anchor::find(looks, node, id) else {
+            let Some(anchor) = Anchor::find(states, node, id) else {
                 failed.push(format!(
                     "region {id}: no replica on node {node} answers; start the node. If its disk \
                      is lost, start it on an empty one with --join, and run beachctl member \
@@ -351,7 +354,7 @@ fn rebuild(
                     return Ok(false);
                 }
                 eprintln!("beachctl: region {id}: rebuilding the replica on node {node}");
-                let there = &mut session.at(id, look.region.endpoints());
+                let there = &mut session.at(id, state.region.endpoints());
                 replace_lost(there, &Replace { node: node.0, peer: Some(peer), wait }).map(|_| true)
             });
             match replaced {
@@ -369,7 +372,7 @@ fn rebuild(
 /// Replaces a member that is known to have lost its replica. The leader may need a moment to miss
 /// it.
 pub(super) fn replace_lost(there: &mut Session, args: &Replace) -> Result<LogIndex, Failure> {
-    let until = Instant::now() + REPLICA_PATIENCE;
+    let until = Instant::now() + REPLICA_TIMEOUT;
     loop {
         if let (index, true) = make_voter(there, args)? {
             return Ok(index);

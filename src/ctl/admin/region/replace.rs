@@ -14,12 +14,12 @@
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
 use super::placement::{
-    Anchor, PAUSE, REPLICA_PATIENCE, drop_replica, look_at_all, members_of_leader, replace_lost,
+    Anchor, PAUSE, REPLICA_TIMEOUT, collect_states, drop_replica, members_of_leader, replace_lost,
     status_at,
 };
 use crate::admin::membership::{change, make_voter};
 use crate::cli::args::Replace;
-use crate::cluster::look::Look;
+use crate::cluster::region_state::RegionState;
 use crate::cluster::regions::{is_for_all, skip_new_nodes};
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
@@ -30,7 +30,7 @@ use beachdb_proto::documents::{Document, MemberStatus, Status};
 use std::time::Instant;
 
 /// A region that has the node as a member.
-type Place<'a> = (&'a Look, &'a MemberStatus);
+type Place<'a> = (&'a RegionState, &'a MemberStatus);
 
 /// Makes the node a working voter of one of its regions. Returns what [`make_voter`] returns.
 pub(crate) fn first_replica(
@@ -41,41 +41,41 @@ pub(crate) fn first_replica(
         return make_voter(session, args);
     }
     skip_new_nodes(session)?;
-    let looks = if is_for_all(session)? { look_at_all(session)? } else { Vec::new() };
-    let places: Vec<Place<'_>> = looks
+    let states = if is_for_all(session)? { collect_states(session)? } else { Vec::new() };
+    let places: Vec<Place<'_>> = states
         .iter()
-        .filter_map(|look| Some((look, look.members().iter().find(|m| m.node == args.node)?)))
+        .filter_map(|state| Some((state, state.members().iter().find(|m| m.node == args.node)?)))
         .collect();
     let Some(&first) = places.first() else { return make_voter(session, args) };
-    let enter = |look: &Look| session.at(look.region.id, look.region.endpoints());
-    let replace_at = |look: &Look, peer: String| {
+    let enter = |state: &RegionState| session.at(state.region.id, state.region.endpoints());
+    let replace_at = |state: &RegionState, peer: String| {
         eprintln!(
             "beachctl: region {}: rebuilding the replica on node {}",
-            look.region.id, args.node
+            state.region.id, args.node
         );
         let args = Replace { node: args.node, peer: Some(peer), wait: args.wait };
-        replace_lost(&mut enter(look), &args).map(|index| (index, true))
+        replace_lost(&mut enter(state), &args).map(|index| (index, true))
     };
     let node = NodeId(args.node);
-    if let Some((look, anchor)) =
+    if let Some((state, anchor)) =
         empty_replica(session, places.iter().map(|place| place.0), &places)
     {
-        return replace_at(look, anchor.peer_address);
+        return replace_at(state, anchor.peer_address);
     }
-    if let Some(&(look, _)) = places.iter().find(|(look, member)| look.has_replica(member)) {
-        let lost = places.iter().find(|(look, member)| !look.has_replica(member));
+    if let Some(&(state, _)) = places.iter().find(|(state, member)| state.has_replica(member)) {
+        let lost = places.iter().find(|(state, member)| !state.has_replica(member));
         return match lost.filter(|(lost, _)| lost.survey.leader().is_some()) {
-            Some((lost, _)) if let Some(anchor) = Anchor::find(&looks, node, lost.region.id) => {
+            Some((lost, _)) if let Some(anchor) = Anchor::find(&states, node, lost.region.id) => {
                 match anchor.host(session, lost.region.id)? {
                     // It was only starting.
-                    (_, status) if !is_empty(&status) => make_voter(&mut enter(look), args),
+                    (_, status) if !is_empty(&status) => make_voter(&mut enter(state), args),
                     (peer, _) => replace_at(lost, peer),
                 }
             }
-            _ => make_voter(&mut enter(look), args),
+            _ => make_voter(&mut enter(state), args),
         };
     }
-    match empty_replica(session, looks.iter(), &places) {
+    match empty_replica(session, states.iter(), &places) {
         Some((lender, anchor)) if first.0.survey.leader().is_some() => {
             let peer = host_through(&mut enter(lender), &anchor, first.0.region.id, args)?;
             replace_at(first.0, peer)
@@ -94,11 +94,11 @@ fn is_empty(status: &Status) -> bool {
 /// replica follow from those in `places`.
 fn empty_replica<'a>(
     session: &Session,
-    mut regions: impl Iterator<Item = &'a Look>,
+    mut regions: impl Iterator<Item = &'a RegionState>,
     places: &[Place<'_>],
-) -> Option<(&'a Look, Anchor)> {
-    regions.find_map(|look| {
-        let region = look.region.id;
+) -> Option<(&'a RegionState, Anchor)> {
+    regions.find_map(|state| {
+        let region = state.region.id;
         let (known, member) =
             places.iter().find(|(own, _)| own.region.id == region).or(places.first())?;
         let client_address = known.region.id.address_of(region, &member.client_address)?;
@@ -106,9 +106,9 @@ fn empty_replica<'a>(
         let status = status_at(session, &client_address).ok()?;
         let is_new = status.node == Some(member.node)
             && !member.has_incarnation_of(&status)
-            && status.cluster == look.survey.best()?.status.cluster;
+            && status.cluster == state.survey.best()?.status.cluster;
         (is_new && is_empty(&status))
-            .then_some((look, Anchor { region, client_address, peer_address }))
+            .then_some((state, Anchor { region, client_address, peer_address }))
     })
 }
 
@@ -131,7 +131,7 @@ fn host_through(
     let add = AdminRequest::Add { node, peer_address: &anchor.peer_address };
     let LogIndex(added) = change(there, node, &add, Some("learner"))?;
     let hosted = wait_for_entry(there, anchor, added, args).and_then(|()| {
-        let until = Instant::now() + REPLICA_PATIENCE;
+        let until = Instant::now() + REPLICA_TIMEOUT;
         loop {
             match anchor.host(there, region) {
                 // Its replay may end after that entry.

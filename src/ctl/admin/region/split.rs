@@ -5,7 +5,7 @@
 
 use crate::cli::region_args::Split;
 use crate::cluster::collect::{self, Survey, time};
-use crate::cluster::look::Look;
+use crate::cluster::region_state::RegionState;
 use crate::cluster::regions::{announce, discover, find, finish};
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 /// A check searches the keys of the child, and a split flushes.
 const LONG_REQUEST: Duration = Duration::from_millis(MAX_DEADLINE_MS);
 /// How long the child has to elect a leader.
-const CHILD_PATIENCE: Duration = Duration::from_secs(30);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 /// The syncs of a split: the flush, the manifests, the directories, IDENTITY twice, and the child's
 /// log.
@@ -39,16 +39,17 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
             "region {parent} begins at this key already; see beachctl region list"
         )));
     }
-    let look = Look { survey: collect::take(&session.at(parent, region.endpoints())), region };
+    let state =
+        RegionState { survey: collect::take(&session.at(parent, region.endpoints())), region };
     if let Some(leader) =
-        args.leader.filter(|leader| look.members().iter().all(|member| member.node != *leader))
+        args.leader.filter(|leader| state.members().iter().all(|member| member.node != *leader))
     {
         return Err(Failure::Failed(format!("node {leader} is not a member of region {parent}")));
     }
-    let Written { first_seq: kept, last_seq: all, .. } = check(session, &look, &key)?;
+    let Written { first_seq: kept, last_seq: all, .. } = check(session, &state, &key)?;
     let kept = kept.0;
     let moved = all.0.saturating_sub(kept);
-    print_cost(&look, (kept, moved));
+    print_cost(&state, (kept, moved));
     print_consequences(parent, &key);
     let mut result = json!({"parent": parent, "child": null, "kept_bytes": kept, "moved_bytes": moved, "leader": null});
     if args.dry_run {
@@ -113,20 +114,20 @@ fn slowly(client: &mut Client, request: RegionRequest<'_>) -> Result<Written, Cl
 }
 
 /// Has each member check the split, the leader first. Returns the leader's answer.
-fn check(session: &Session, look: &Look, key: &[u8]) -> Result<Written, Failure> {
+fn check(session: &Session, state: &RegionState, key: &[u8]) -> Result<Written, Failure> {
     let refused = |why: String| Failure::NotServed(format!("{why}; nothing was changed"));
-    let (leader, _) = look
+    let (leader, _) = state
         .survey
         .leader()
-        .ok_or_else(|| refused(format!("region {} has no leader that answers", look.region.id)))?;
-    if let Some(member) = look.members().iter().find(|member| !look.has_replica(member)) {
+        .ok_or_else(|| refused(format!("region {} has no leader that answers", state.region.id)))?;
+    if let Some(member) = state.members().iter().find(|member| !state.has_replica(member)) {
         return Err(refused(format!(
             "node {} does not answer, but every member must take part in a split",
             member.node
         )));
     }
     let ask = |node: u64| {
-        let mut client = session.connect(look.survey.endpoint(node))?;
+        let mut client = session.connect(state.survey.endpoint(node))?;
         match client.change_regions(RegionRequest::CheckSplit(key)) {
             Err(error) if error.code() == Some(ErrorCode::DeadlineExceeded) => {
                 eprintln!(
@@ -138,22 +139,23 @@ fn check(session: &Session, look: &Look, key: &[u8]) -> Result<Written, Failure>
         }
     };
     let of_leader = ask(leader)?;
-    look.survey
+    state
+        .survey
         .answers()
         .filter(|(node, _)| *node != leader)
         .try_for_each(|(node, _)| ask(node).map(drop))?;
     Ok(of_leader)
 }
 
-fn print_cost(look: &Look, (kept, moved): (u64, u64)) {
-    let syncs = look
+fn print_cost(state: &RegionState, (kept, moved): (u64, u64)) {
+    let syncs = state
         .survey
         .answers()
         .filter_map(|(_, answer)| answer.status.stages.get(Stage::Sync.name())?.p50_us);
     let sync_ns = (syncs.fold(0.0, f64::max) * 1e3) as u64;
     eprintln!(
         "beachctl: region {} keeps about {} of its tables, and about {} move. Its writes will pause for a flush and {SYNCS} syncs of {} each",
-        look.region.id,
+        state.region.id,
         size(kept),
         size(moved),
         time(sync_ns)
@@ -191,7 +193,7 @@ fn wait_for_leader(
     parent: RegionId,
     child: RegionId,
 ) -> Result<u64, Failure> {
-    let until = Instant::now() + CHILD_PATIENCE;
+    let until = Instant::now() + ELECTION_TIMEOUT;
     loop {
         let known = session.regions()?.client(parent)?.regions().ok();
         let endpoints = known.and_then(|known| known.map.get(child).map(|child| child.endpoints()));

@@ -1,19 +1,23 @@
-//! [`Look`]: the survey of one region among several.
+//! [`RegionState`]: one region among several, with the documents of its members.
 
 use super::collect::Survey;
 use super::session::Session;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_proto::documents::MemberStatus;
 
-/// One region, and what its members say.
-pub(crate) struct Look {
+/// The record of a region, and the replies of its members.
+pub(crate) struct RegionState {
     pub region: Region,
     pub survey: Survey,
 }
 
-impl Look {
+impl RegionState {
     /// Asks the members of all regions at once.
-    pub fn at_all(session: &Session, map: &RegionMap, take: fn(&Session) -> Survey) -> Vec<Self> {
+    pub fn collect_all(
+        session: &Session,
+        map: &RegionMap,
+        take: fn(&Session) -> Survey,
+    ) -> Vec<Self> {
         std::thread::scope(|scope| {
             let asking = map.by_key().into_iter().map(|region| {
                 let there = session.at(region.id, region.endpoints());
@@ -27,11 +31,12 @@ impl Look {
         })
     }
 
-    /// Turns the counters into their growth since an earlier look.
-    pub fn compare_all(looks: &mut [Self], earlier: &[Self], seconds: f64) {
-        for look in looks {
-            if let Some(before) = earlier.iter().find(|before| before.region.id == look.region.id) {
-                look.survey.compare(&before.survey, seconds);
+    /// Turns the counters into their growth since the `earlier` states.
+    pub fn compare_all(states: &mut [Self], earlier: &[Self], seconds: f64) {
+        for state in states {
+            if let Some(before) = earlier.iter().find(|before| before.region.id == state.region.id)
+            {
+                state.survey.compare(&before.survey, seconds);
             }
         }
     }
@@ -48,7 +53,7 @@ impl Look {
             .any(|(node, answer)| member.node == node && member.has_incarnation_of(&answer.status))
     }
 
-    /// The writes that its clients have made in a second, between two looks.
+    /// The writes that its clients have made in a second, between two states.
     pub fn writes_per_s(&self) -> f64 {
         let is_write =
             |kind: &str| ["put", "delete", "write", "txn"].contains(&&*kind.to_lowercase());

@@ -1,26 +1,26 @@
-//! [`Remarks`]: what a loader reports about a file before it writes.
+//! [`Warnings`]: what a loader reports about a file before it writes.
 //!
-//! A remark describes a change that has only one plausible meaning, such as a skipped title. The
+//! A warning describes a change that has only one plausible meaning, such as a skipped title. The
 //! first case of each kind and column is the example.
 
 use std::collections::BTreeMap;
 
-/// The remarks about one file, in the order in which they were found.
+/// The warnings about one file, in the order in which they were found.
 #[derive(Clone, Default)]
-pub struct Remarks {
-    remarks: Vec<Remark>,
-    /// The position in `remarks` of each kind and column.
+pub struct Warnings {
+    warnings: Vec<Warning>,
+    /// The position in `warnings` of each kind and column.
     positions: BTreeMap<(usize, &'static str), usize>,
 }
 
 #[derive(Clone)]
-struct Remark {
+struct Warning {
     example: String,
     advice: &'static str,
     count: u64,
 }
 
-impl Remarks {
+impl Warnings {
     /// Counts one case. Cases with the same `advice` are of one kind; `column` is 0 for whole rows.
     pub fn add(&mut self, advice: &'static str, column: usize, example: impl FnOnce() -> String) {
         self.add_many(advice, column, 1, example);
@@ -35,29 +35,29 @@ impl Remarks {
         example: impl FnOnce() -> String,
     ) {
         let position = *self.positions.entry((column, advice)).or_insert_with(|| {
-            self.remarks.push(Remark { example: example(), advice, count: 0 });
-            self.remarks.len() - 1
+            self.warnings.push(Warning { example: example(), advice, count: 0 });
+            self.warnings.len() - 1
         });
-        self.remarks[position].count += count;
+        self.warnings[position].count += count;
     }
 
-    /// Adds a remark that occurs once and contains its own advice.
-    pub fn push(&mut self, remark: String) {
-        self.remarks.push(Remark { example: remark, advice: "", count: 1 });
+    /// Adds a warning that occurs once and contains its own advice.
+    pub fn push(&mut self, warning: String) {
+        self.warnings.push(Warning { example: warning, advice: "", count: 1 });
     }
 
-    /// One line for each remark.
+    /// One line for each warning.
     pub fn lines(&self) -> Vec<String> {
-        let line = |Remark { example, advice, count }: &Remark| match count {
+        let line = |Warning { example, advice, count }: &Warning| match count {
             _ if advice.is_empty() => example.clone(),
             2.. => format!("{example} ({count} such cases); {advice}"),
             _ => format!("{example}; {advice}"),
         };
-        self.remarks.iter().map(line).collect()
+        self.warnings.iter().map(line).collect()
     }
 }
 
-/// Prints remarks on stderr.
+/// Prints warnings on stderr.
 pub fn print(lines: &[String]) {
     lines.iter().for_each(|line| eprintln!("beachctl: load: {line}"));
 }
