@@ -1,23 +1,46 @@
 //! The rows of a file, in batches of a bounded size.
 
 use crate::cli::options::Sending;
+use crate::text::text_lines::TextLines;
 use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_client::{Ticket, Written};
 
 /// A batch is closed when it has this many bytes, whatever `--batch-lines` says.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// A file whose rows become puts. Each error names its line.
-pub trait Source {
-    /// Reads the next row, and returns its first line; `None` at the end of the file.
-    fn next_row(&mut self) -> Result<Option<u64>, String>;
-    /// Adds that row to a batch. After an error the batch is unchanged.
-    fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String>;
-    /// Where that row ends: its last line, and the bytes of the file up to there.
-    fn row_end(&self) -> (u64, u64);
+/// The reader of one kind of file.
+pub trait Format {
+    /// Replaces `row` with the next one; `false` at the end of the file. An error names the line.
+    fn next_row(&mut self, lines: &mut TextLines, row: &mut FileRow) -> Result<bool, String>;
+}
+
+/// A row of a file, as it is stored.
+#[derive(Clone, Default)]
+pub struct FileRow {
+    /// The line where the row begins.
+    pub line: u64,
+    pub key: Vec<u8>,
+    pub value: Vec<u8>,
+}
+
+impl FileRow {
+    /// Adds the row's put to a batch. After an error the batch is unchanged.
+    pub(super) fn add_to(&self, batch: &mut WriteBatch, lines: &TextLines) -> Result<(), String> {
+        batch.put(&self.key, &self.value).map_err(|e| lines.at_line(self.line, &e.to_string()))
+    }
+
+    /// Fails if the value is too long to be stored.
+    pub fn check_length(&self) -> Result<(), String> {
+        match self.value.len() {
+            ..=MAX_VALUE_BYTES => Ok(()),
+            bytes => Err(format!("the row has {bytes} bytes, and the limit is {MAX_VALUE_BYTES}")),
+        }
+    }
 }
 
 /// The rows of a batch that is not acknowledged yet.
+#[derive(Default)]
 pub(super) struct Chunk {
     pub(super) batch: WriteBatch,
     /// Where the first row begins.
@@ -29,76 +52,73 @@ pub(super) struct Chunk {
     pub(super) sent: Sent,
 }
 
-/// Reads rows from a source and groups them into batches.
-pub(super) struct Chunks<'a> {
-    source: &'a mut dyn Source,
-    args: &'a Sending,
-    /// The first line of a row that was read, and is in no chunk yet.
-    pending: Option<u64>,
+/// Reads the rows of a file and groups them into batches.
+pub struct Chunks<'a> {
+    lines: TextLines,
+    format: Box<dyn Format + 'a>,
+    pub(super) args: &'a Sending,
+    /// The last row that was read.
+    row: FileRow,
+    /// That row must be loaded, and is in no chunk yet.
+    is_pending: bool,
     /// Why the next row cannot be read, while the rows before it are in a chunk.
     failed: Option<String>,
 }
 
 impl<'a> Chunks<'a> {
-    pub(super) fn new(source: &'a mut dyn Source, args: &'a Sending) -> Self {
-        Self { source, args, pending: None, failed: None }
+    pub fn new(lines: TextLines, format: Box<dyn Format + 'a>, args: &'a Sending) -> Self {
+        Self { lines, format, args, row: FileRow::default(), is_pending: false, failed: None }
     }
 
     /// The next chunk; `None` at the end. An error names the line; the rows before it are in
     /// earlier chunks.
     pub(super) fn next_chunk(&mut self) -> Result<Option<Chunk>, String> {
-        let mut chunk: Option<Chunk> = None;
-        loop {
-            if chunk.as_ref().is_some_and(|c| {
-                c.batch.len() >= self.args.batch_lines as usize
-                    || c.batch.as_bytes().len() >= BATCH_BYTES
-            }) {
-                return Ok(chunk);
+        let mut chunk = Chunk::default();
+        while self.failed.is_none()
+            && chunk.batch.len() < self.args.batch_lines as usize
+            && chunk.batch.as_bytes().len() < BATCH_BYTES
+        {
+            match self.add_row(&mut chunk) {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(why) => self.failed = Some(why),
             }
-            let first_line = match self.next_row() {
-                Ok(Some(line)) => line,
-                Ok(None) => return Ok(chunk),
-                Err(why) if chunk.is_none() => return Err(why),
-                Err(why) => {
-                    self.failed = Some(why);
-                    return Ok(chunk);
-                }
-            };
-            let next = chunk.get_or_insert_with(|| Chunk {
-                batch: WriteBatch::new(),
-                first_line,
-                last_line: 0,
-                end_byte: 0,
-                sent: Sent::No,
-            });
-            if let Err(why) = self.source.add_to(&mut next.batch) {
-                if next.batch.is_empty() {
-                    return Err(why);
-                }
-                // An invalid row, or one that does not fit in this chunk, is tried again in the
-                // next one.
-                return Ok(chunk);
-            }
-            (next.last_line, next.end_byte) = self.source.row_end();
-            self.pending = None;
         }
+
+        if !chunk.batch.is_empty() {
+            return Ok(Some(chunk));
+        }
+        self.failed.take().map_or(Ok(None), Err)
     }
 
-    /// Advances to the next row to load, and returns its first line.
-    fn next_row(&mut self) -> Result<Option<u64>, String> {
-        if let Some(why) = self.failed.take() {
-            return Err(why);
+    /// Adds the next row to a chunk. Returns `false` if the chunk or the file has ended.
+    fn add_row(&mut self, chunk: &mut Chunk) -> Result<bool, String> {
+        while !self.is_pending {
+            if !self.format.next_row(&mut self.lines, &mut self.row)? {
+                return Ok(false);
+            }
+            self.is_pending = self.row.line >= self.args.resume_from;
         }
-        while self.pending.is_none() {
-            let Some(line) = self.source.next_row()? else { break };
-            self.pending = Some(line).filter(|line| *line >= self.args.resume_from);
+
+        let is_first = chunk.batch.is_empty();
+        if let Err(why) = self.row.add_to(&mut chunk.batch, &self.lines) {
+            // The row may fit in the next chunk.
+            return if is_first { Err(why) } else { Ok(false) };
         }
-        Ok(self.pending)
+        self.is_pending = false;
+
+        if is_first {
+            chunk.first_line = self.row.line;
+        }
+        (chunk.last_line, chunk.end_byte) = (self.lines.number(), self.lines.position());
+        Ok(true)
     }
 }
 
 /// The state of the request of a chunk.
+#[derive(Default)]
 pub(super) enum Sent {
+    #[default]
     No,
     InFlight(Ticket),
     Acknowledged(Written),

@@ -1,6 +1,6 @@
 //! import: writes the lines of [`export`](crate::bulk::export) as [`load`] does.
 
-use super::chunks::Source;
+use super::chunks::{Chunks, FileRow, Format};
 use super::export::leases::LeasedKeys;
 use super::export::line::{self, Leased, MAX_LINE_BYTES};
 use super::input::Input;
@@ -18,45 +18,40 @@ pub fn run(session: &mut Session, args: &Import) -> Result<(), Failure> {
     let mode = if args.if_absent { Mode::ImportAbsent } else { Mode::Import };
     load::check_usage(session, &args.sending, mode)?;
     let input = Input::open(&args.file, args.encoded.decoding(false)).map_err(refused)?;
-    Entries::new(&input, args)?.check(input.bytes).map_err(refused)?;
-    load::send(session, &mut Entries::new(&input, args)?, input.bytes, &args.sending, mode)
+    check(&input, args).map_err(refused)?;
+
+    let lines = input.lines(MAX_LINE_BYTES).map_err(refused)?;
+    let entries = Box::new(Entries { args, skipped: LeasedKeys::default() });
+    load::send(session, Chunks::new(lines, entries, &args.sending), input.bytes, mode)
 }
 
-/// The lines of a file as puts.
+fn check(input: &Input, args: &Import) -> Result<(), String> {
+    let mut lines = input.lines(MAX_LINE_BYTES)?;
+    let mut entries = Entries { args, skipped: LeasedKeys::default() };
+    let mut progress = Progress::new("checked", Some(input.bytes)).of_command("import");
+    let (mut row, mut batch) = (FileRow::default(), WriteBatch::new());
+    while entries.next_row(&mut lines, &mut row)? {
+        batch.clear();
+        row.add_to(&mut batch, &lines)?;
+        progress.follow(&lines);
+    }
+    drop(progress);
+    entries.skipped.report(true);
+    Ok(())
+}
+
+/// Reads the lines of an export.
 struct Entries<'a> {
-    lines: TextLines,
     args: &'a Import,
-    line: Vec<u8>,
-    /// The key and the value of the last line.
-    entry: [Vec<u8>; 2],
     skipped: LeasedKeys,
 }
 
-impl<'a> Entries<'a> {
-    fn new(input: &Input, args: &'a Import) -> Result<Self, Failure> {
-        let lines = input.lines(MAX_LINE_BYTES).map_err(refused)?;
-        let (line, entry, skipped) = Default::default();
-        Ok(Self { lines, args, line, entry, skipped })
-    }
-
-    fn check(mut self, bytes: u64) -> Result<(), String> {
-        let mut progress = Progress::new("checked", Some(bytes)).of_command("import");
-        let mut batch = WriteBatch::new();
-        while self.next_row()?.is_some() {
-            batch.clear();
-            self.add_to(&mut batch)?;
-            progress.follow(&self.lines);
-        }
-        drop(progress);
-        self.skipped.report(true);
-        Ok(())
-    }
-
-    /// Reads the last line into `entry`, and returns whether it is imported.
-    fn decode(&mut self) -> Result<bool, String> {
+impl Entries<'_> {
+    /// Reads a line into `row`, and returns whether it is imported.
+    fn decode(&mut self, line: &[u8], row: &mut FileRow) -> Result<bool, String> {
         let leased;
-        (self.entry, leased) = line::decode(&self.line)?;
-        let key = &self.entry[0];
+        ([row.key, row.value], leased) = line::decode(line)?;
+        let key = &row.key;
         // The client would refuse the whole batch, without the number of the line.
         if key.starts_with(RESERVED_KEY_PREFIX) {
             return Err(BatchError::ReservedKey.to_string());
@@ -84,24 +79,16 @@ impl<'a> Entries<'a> {
     }
 }
 
-impl Source for Entries<'_> {
-    fn next_row(&mut self) -> Result<Option<u64>, String> {
-        while self.lines.next(&mut self.line)? {
-            let is_wanted = self.lines.number() >= self.args.sending.resume_from
-                && !self.line.trim_ascii().is_empty();
-            if is_wanted && self.decode().map_err(|why| self.lines.at(&why))? {
-                return Ok(Some(self.lines.number()));
+impl Format for Entries<'_> {
+    fn next_row(&mut self, lines: &mut TextLines, row: &mut FileRow) -> Result<bool, String> {
+        while lines.advance()? {
+            row.line = lines.number();
+            let is_skipped =
+                row.line < self.args.sending.resume_from || lines.line().trim_ascii().is_empty();
+            if !is_skipped && self.decode(lines.line(), row).map_err(|why| lines.at(&why))? {
+                return Ok(true);
             }
         }
-        Ok(None)
-    }
-
-    fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
-        let [key, value] = &self.entry;
-        batch.put(key, value).map_err(|error| self.lines.at(&error.to_string()))
-    }
-
-    fn row_end(&self) -> (u64, u64) {
-        (self.lines.number(), self.lines.position())
+        Ok(false)
     }
 }

@@ -15,9 +15,9 @@
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files and times itself")]
 
 use super::absent;
-use super::chunks::{Chunk, Chunks, Sent, Source};
+use super::chunks::{Chunk, Chunks, Sent};
 use super::input::Input;
-use super::pairs::Pairs;
+use super::pairs;
 use super::progress::Progress;
 use crate::cli::args::Load;
 use crate::cli::options::Sending;
@@ -76,8 +76,8 @@ impl std::fmt::Display for Stop {
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     check_usage(session, &args.sending, Mode::Load)?;
     let input = Input::open(&args.file, args.encoded.decoding(args.raw)).map_err(refused)?;
-    let mut pairs = Pairs::checked(&input, args).map_err(refused)?;
-    send(session, &mut pairs, input.bytes, &args.sending, Mode::Load)
+    let chunks = pairs::check(&input, args).map_err(refused)?;
+    send(session, chunks, input.bytes, Mode::Load)
 }
 
 /// The check of the input has failed.
@@ -97,11 +97,11 @@ pub fn check_usage(session: &Session, args: &Sending, mode: Mode) -> Result<(), 
 /// Writes the rows of a file, and reports the outcome. `file_bytes` is its length.
 pub fn send(
     session: &mut Session,
-    source: &mut dyn Source,
+    input: Chunks<'_>,
     file_bytes: u64,
-    args: &Sending,
     mode: Mode,
 ) -> Result<(), Failure> {
+    let args = input.args;
     let json = session.out.json;
     let timeout = session.global.timeout;
     let once = session.global.flags.exactly_once;
@@ -117,7 +117,7 @@ pub fn send(
         ack_log: ack_log.transpose()?,
         progress: Progress::new("acknowledged", Some(file_bytes)).of_command(mode.command()),
         mode,
-        input: Chunks::new(source, args),
+        input,
         chunks: VecDeque::new(),
         input_error: None,
         tally: Tally { acknowledged: args.resume_from - 1, ..Tally::default() },

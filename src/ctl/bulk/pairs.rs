@@ -3,7 +3,7 @@
 //! Blank lines and the header count as lines of the file, and are skipped. With `--quoted`, a row
 //! may have several lines. A row that has two plausible meanings is an error.
 
-use super::chunks::Source;
+use super::chunks::{Chunks, FileRow, Format};
 use super::input::Input;
 use super::progress::Progress;
 use super::record::{Dialect, Field, Quoting, Record};
@@ -14,7 +14,6 @@ use crate::text::text_lines::TextLines;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_proto::text;
-use std::borrow::Cow;
 
 /// Longest row: a key and a value with every byte escaped, and the tab.
 const MAX_ROW_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1;
@@ -24,10 +23,8 @@ const MAX_FIELDS: usize = 3;
 const HEAD_ROWS: usize = 50;
 
 /// Reads a file row by row.
-pub struct Pairs<'a> {
-    lines: TextLines,
+struct Pairs<'a> {
     args: &'a Load,
-    line: Vec<u8>,
     /// The last row that was read, and its first line.
     row: Record,
     first_line: u64,
@@ -65,30 +62,32 @@ impl HeadRow {
     }
 }
 
-impl<'a> Pairs<'a> {
-    /// Checks the whole file, and returns a reader at its first line.
-    pub fn checked(input: &Input, args: &'a Load) -> Result<Self, String> {
-        let header = Self::new(input, args, None)?.find_header()?;
-        Self::new(input, args, header.clone())?
-            .check(Progress::new("checked", Some(input.bytes)))?;
-        Self::new(input, args, header)
-    }
+/// Checks the whole file, and returns a reader at its first line.
+pub fn check<'a>(input: &Input, args: &'a Load) -> Result<Chunks<'a>, String> {
+    let lines = || input.lines(MAX_ROW_BYTES).map(TextLines::advising_raw);
+    let header = Pairs::new(args, None).find_header(&mut lines()?)?;
+    let progress = Progress::new("checked", Some(input.bytes));
+    Pairs::new(args, header.clone()).check(&mut lines()?, progress)?;
+    Ok(Chunks::new(lines()?, Box::new(Pairs::new(args, header)), &args.sending))
+}
 
-    fn new(input: &Input, args: &'a Load, header: Option<HeadRow>) -> Result<Self, String> {
+impl<'a> Pairs<'a> {
+    fn new(args: &'a Load, header: Option<HeadRow>) -> Self {
         let dialect = Dialect {
             separator: '\t',
             has_quotes: args.quoted,
             skips_spaces: false,
             max_fields: MAX_FIELDS,
         };
-        let lines = input.lines(MAX_ROW_BYTES)?.advising_raw();
-        Ok(Self { lines, args, line: Vec::new(), row: Record::new(dialect), first_line: 0, header })
+        Self { args, row: Record::new(dialect), first_line: 0, header }
     }
 
-    fn find_header(mut self) -> Result<Option<HeadRow>, String> {
+    fn find_header(mut self, lines: &mut TextLines) -> Result<Option<HeadRow>, String> {
         let mut rows = Vec::new();
-        while rows.len() < HEAD_ROWS && self.next_row()?.is_some() {
-            rows.push(self.head_row());
+        while rows.len() < HEAD_ROWS && self.read_row(lines)? {
+            if self.has_data() {
+                rows.push(self.head_row());
+            }
         }
         // A title has no second column.
         let titles = rows.iter().take_while(|row| row.value.is_empty()).count();
@@ -102,7 +101,7 @@ impl<'a> Pairs<'a> {
             let is_loaded = |row: &&HeadRow| row.line >= self.args.sending.resume_from;
             let near_top = rows.iter().take(titles + 4).find(|row| row.has_usual_names());
             return match likely.or(near_top).filter(is_loaded) {
-                Some(row) if may_have_one => Err(self.lines.at_line(
+                Some(row) if may_have_one => Err(lines.at_line(
                     row.line,
                     "the row looks like a header; use --skip-header to skip it, or --no-header to load it",
                 )),
@@ -125,7 +124,7 @@ impl<'a> Pairs<'a> {
             _ if titles > 0 && titles < rows.len() => &rows[titles],
             _ => return Ok(Some(top.clone())),
         };
-        Err(self.lines.at_line(
+        Err(lines.at_line(
             rival.line,
             &format!(
                 "this row may be the header, and line {} a title above it; instead of \
@@ -151,43 +150,42 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    fn check(mut self, mut progress: Progress) -> Result<(), String> {
+    fn check(mut self, lines: &mut TextLines, mut progress: Progress) -> Result<(), String> {
         let mut keys = RepeatedKeys::unless(self.args.keep_last);
-        let mut batch = WriteBatch::new();
-        while let Some(line) = self.next_row()? {
-            if line >= self.args.sending.resume_from {
-                let at = |why: String| self.lines.at_line(line, &why);
-                let [key, value] = self.pair().map_err(at)?;
-                self.check_meaning().map_err(at)?;
+        let (mut row, mut batch) = (FileRow::default(), WriteBatch::new());
+        while self.read_row(lines)? {
+            if self.is_loaded() {
+                let at = |why: String| lines.at_line(self.first_line, &why);
+                self.decode(&mut row).and_then(|()| self.check_meaning()).map_err(at)?;
                 batch.clear();
-                batch.put(&key, &value).map_err(|e| at(e.to_string()))?;
-                keys.as_mut().map_or(Ok(()), |keys| keys.add(line, &key, &value))?;
+                row.add_to(&mut batch, lines)?;
+                keys.as_mut().map_or(Ok(()), |keys| keys.add(row.line, &row.key, &row.value))?;
             }
-            progress.follow(&self.lines);
+            progress.follow(lines);
         }
         drop(progress);
-        keys.map_or(Ok(()), |keys| keys.check(self.lines.name()))?;
-        super::warnings::print(self.lines.truncation_warning().as_slice());
+        keys.map_or(Ok(()), |keys| keys.check(lines.name()))?;
+        super::warnings::print(lines.truncation_warning().as_slice());
         Ok(())
     }
 
-    fn read_row(&mut self) -> Result<bool, String> {
-        if !self.lines.next(&mut self.line)? {
+    fn read_row(&mut self, lines: &mut TextLines) -> Result<bool, String> {
+        if !lines.advance()? {
             return Ok(false);
         }
-        let first = self.lines.number();
+        let first = lines.number();
         self.first_line = first;
-        self.add_line()?;
+        self.add_line(lines)?;
         while self.row.is_open() {
-            if self.lines.has_extra_return() {
+            if lines.has_extra_return() {
                 self.row.keep_return();
             }
-            if !self.lines.next(&mut self.line)? {
-                return Err(self.lines.at(&format!("the quote of line {first} is not closed")));
+            if !lines.advance()? {
+                return Err(lines.at(&format!("the quote of line {first} is not closed")));
             }
-            self.add_line()?;
+            self.add_line(lines)?;
             if self.row.text().len() > MAX_ROW_BYTES {
-                return Err(self.lines.at(&format!(
+                return Err(lines.at(&format!(
                     "longer than any key and value: is the quote of line {first} not closed?"
                 )));
             }
@@ -195,13 +193,14 @@ impl<'a> Pairs<'a> {
         Ok(true)
     }
 
-    fn add_line(&mut self) -> Result<(), String> {
+    fn add_line(&mut self, lines: &TextLines) -> Result<(), String> {
+        let line = lines.line();
         // The first line has ended with a lone carriage return, which may also have been data.
-        if self.line.contains(&b'\n') && self.line != b"\n" {
+        if line.contains(&b'\n') && line != b"\n" {
             let why = "the file has different kinds of line ends; if its carriage returns are data, use --raw";
-            return Err(self.lines.at(why));
+            return Err(lines.at(why));
         }
-        self.row.add_line(self.line.strip_prefix(b"\n").unwrap_or(&self.line));
+        self.row.add_line(line.strip_prefix(b"\n").unwrap_or(line));
         Ok(())
     }
 
@@ -219,14 +218,17 @@ impl<'a> Pairs<'a> {
         Ok([&row[..key.end], &row[value.start..]])
     }
 
-    /// The key and the value of the last row.
-    fn pair(&self) -> Result<[Cow<'_, [u8]>; 2], String> {
-        let stored = |bytes| match self.args.escapes {
-            true => text::unescape(bytes).map(Cow::Owned).map_err(|e| e.to_string()),
-            false => Ok(Cow::Borrowed(bytes)),
-        };
-        let [key, value] = self.written()?;
-        Ok([stored(key)?, stored(value)?])
+    /// Replaces `row` with the last row that was read.
+    fn decode(&self, row: &mut FileRow) -> Result<(), String> {
+        row.line = self.first_line;
+        for (written, stored) in self.written()?.into_iter().zip([&mut row.key, &mut row.value]) {
+            if self.args.escapes {
+                *stored = text::unescape(written).map_err(|e| e.to_string())?;
+            } else {
+                written.clone_into(stored);
+            }
+        }
+        Ok(())
     }
 
     /// Refuses the last row if it may mean something else than what would be stored.
@@ -272,6 +274,15 @@ impl<'a> Pairs<'a> {
         Ok(())
     }
 
+    /// The rows before `--resume-from` are not even decoded, because they may be invalid.
+    fn is_loaded(&self) -> bool {
+        self.first_line >= self.args.sending.resume_from && self.has_data()
+    }
+
+    fn has_data(&self) -> bool {
+        !is_blank(self.row.text()) && !self.is_heading()
+    }
+
     /// Whether the last row is the header, is above it, or repeats it, as in files that were
     /// joined.
     fn is_heading(&self) -> bool {
@@ -284,23 +295,15 @@ impl<'a> Pairs<'a> {
     }
 }
 
-impl Source for Pairs<'_> {
-    fn next_row(&mut self) -> Result<Option<u64>, String> {
-        while self.read_row()? {
-            if !is_blank(self.row.text()) && !self.is_heading() {
-                return Ok(Some(self.first_line));
+impl Format for Pairs<'_> {
+    fn next_row(&mut self, lines: &mut TextLines, row: &mut FileRow) -> Result<bool, String> {
+        while self.read_row(lines)? {
+            if self.is_loaded() {
+                self.decode(row).map_err(|why| lines.at_line(self.first_line, &why))?;
+                return Ok(true);
             }
         }
-        Ok(None)
-    }
-
-    fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
-        let [key, value] = self.pair().map_err(|why| self.lines.at(&why))?;
-        batch.put(&key, &value).map_err(|e| self.lines.at(&e.to_string()))
-    }
-
-    fn row_end(&self) -> (u64, u64) {
-        (self.lines.number(), self.lines.position())
+        Ok(false)
     }
 }
 
@@ -329,7 +332,6 @@ fn has_escapes(field: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bulk::chunks::Chunks;
     use beachdb_base::batch::{BatchRef, Op};
     use clap::Parser;
 
@@ -345,8 +347,7 @@ mod tests {
         let args = Line::parse_from(words).load;
         let input =
             Input::copy_of(&mut file.as_ref(), "f".into(), args.encoded.decoding(args.raw))?;
-        let mut pairs = Pairs::checked(&input, &args)?;
-        let (mut chunks, mut out) = (Chunks::new(&mut pairs, &args.sending), Vec::new());
+        let (mut chunks, mut out) = (check(&input, &args)?, Vec::new());
         while let Some(chunk) = chunks.next_chunk().unwrap() {
             out.push(format!("{}-{}", chunk.first_line, chunk.last_line));
             for op in BatchRef::parse(chunk.batch.as_bytes()).unwrap().ops() {

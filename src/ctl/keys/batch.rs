@@ -32,13 +32,10 @@ fn read(args: &Batch) -> Result<WriteBatch, Failure> {
     let mut lines = TextLines::open(&args.file, args.encoded.decoding(args.raw), MAX_LINE_BYTES)?
         .advising_raw();
     let mut batch = WriteBatch::new();
-    let mut line = Vec::new();
     let refused = |why: String| Failure::Failed(format!("{why}; nothing was sent"));
-    while lines.next(&mut line).map_err(refused)? {
-        if let Err(why) = add_line(&mut batch, line.trim_ascii_end(), args) {
-            let why = lines.at(&format!("{why}{}", lines.lone_returns(&line)));
-            return Err(refused(why));
-        }
+    while lines.advance().map_err(refused)? {
+        let added = add_line(&mut batch, lines.line().trim_ascii_end(), args);
+        added.map_err(|why| refused(lines.syntax_error(&why)))?;
     }
     Ok(batch)
 }

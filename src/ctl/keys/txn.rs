@@ -47,17 +47,16 @@ fn read(args: &Args) -> Result<Txn, Failure> {
     let mut lines = TextLines::open(&args.file, args.encoded.decoding(args.raw), MAX_LINE_BYTES)?
         .advising_raw();
     let mut pieces = Vec::new();
-    let mut line = Vec::new();
     let mut bytes = 0;
     let refused = |why: String| Failure::Failed(format!("{why}; nothing was sent"));
-    while lines.next(&mut line).map_err(refused)? {
+    while lines.advance().map_err(refused)? {
+        let line = lines.line();
         if line.trim_ascii_start().starts_with(b"#") {
             continue;
         }
         let number = usize::try_from(lines.number()).unwrap_or(usize::MAX);
         let words = words::statements(line.trim_ascii_end(), number, args.raw);
-        let words = words
-            .map_err(|why| refused(lines.at(&format!("{why}{}", lines.lone_returns(&line)))))?;
+        let words = words.map_err(|why| refused(lines.syntax_error(&why)))?;
         bytes += words.iter().flat_map(|p| &p.word).map(|word| word.bytes.len()).sum::<usize>();
         if bytes > MAX_BATCH_BYTES || pieces.len() + words.len() > MAX_WORDS {
             let why =

@@ -24,19 +24,18 @@ const MAX_LINE_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1024;
 pub fn run(session: &mut Session) -> Result<(), Failure> {
     let mut lines = TextLines::open(Path::new("-"), Decoding::UTF_8, MAX_LINE_BYTES)?
         .with_advice("save the script in the encoding UTF-8, and write binary data with escapes");
-    let mut line = Vec::new();
     let mut parser = line_parser();
     let mut is_empty = true;
     let mut missing = None;
     let mut is_read = true;
-    while lines.next(&mut line).map_err(Failure::Failed)? {
-        let text = line.trim_ascii();
+    while lines.advance().map_err(Failure::Failed)? {
+        let text = lines.line().trim_ascii();
         if text.is_empty() || text.starts_with(b"#") {
             continue;
         }
         is_empty = false;
         let refused = |why: String| {
-            let why = lines.at(&format!("{}{}", in_one_line(&why), lines.lone_returns(&line)));
+            let why = lines.syntax_error(&in_one_line(&why));
             Failure::Usage(format!("{why}; this line and those after it were not run"))
         };
         let entered = match parse(&mut parser, text).map_err(refused)? {

@@ -3,14 +3,15 @@
 
 use super::cells::{self, ColumnType, Evidence};
 use super::csv::{self, Cell, KEEP_QUOTES};
-use super::format::{Checked, FileRow, Summary};
-use super::input::Lines;
+use super::format::{Checked, Summary};
 use super::layout::{Layout, same_name};
 use super::parts;
 use super::sheet::{BadRow, Entry, Sheet, total_in};
+use crate::bulk::chunks::FileRow;
 use crate::bulk::progress::Progress;
 use crate::bulk::warnings::{Warnings, excerpt};
 use crate::cli::table_args::{Csv, Decimal};
+use crate::text::text_lines::TextLines;
 use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_client::table::{Part, Table};
 
@@ -22,7 +23,7 @@ const SEPARATORS_WITHOUT_QUOTES: [char; 2] = ['\t', '|'];
 
 /// Reads the whole file, and checks each row.
 pub fn check<'a>(
-    lines: &mut Lines,
+    lines: &mut TextLines,
     layout: Layout,
     table: &'a Table,
     args: &'a Csv,
@@ -31,15 +32,15 @@ pub fn check<'a>(
 ) -> Result<Checked<'a>, String> {
     let has = |wanted: &String| layout.names.iter().flatten().any(|name| same_name(name, wanted));
     if let Some(unknown) = args.text.iter().find(|name| !has(name)) {
-        return Err(format!("--text: {} has no column {unknown:?}", lines.lines.name()));
+        return Err(format!("--text: {} has no column {unknown:?}", lines.name()));
     }
     let mut pass = FirstPass::new(Sheet::new(layout, table, args), args, summary);
     while lines.advance()? {
-        pass.add(lines).map_err(|(line, why)| lines.lines.at_line(line, &why))?;
-        progress.follow(&lines.lines);
+        pass.add(lines).map_err(|(line, why)| lines.at_line(line, &why))?;
+        progress.follow(lines);
     }
-    let mut checked = pass.finish().map_err(|(line, why)| lines.lines.at_line(line, &why))?;
-    if let Some(warning) = lines.lines.truncation_warning() {
+    let mut checked = pass.finish().map_err(|(line, why)| lines.at_line(line, &why))?;
+    if let Some(warning) = lines.truncation_warning() {
         checked.summary.warnings.push(warning);
     }
     Ok(checked)
@@ -97,7 +98,7 @@ impl<'a> FirstPass<'a> {
     }
 
     /// Adds the last line of `lines`.
-    fn add(&mut self, lines: &Lines) -> Result<(), BadRow> {
+    fn add(&mut self, lines: &TextLines) -> Result<(), BadRow> {
         self.sheet.add_line(lines);
         let Self { sheet, summary, findings, .. } = self;
         let (record, line) = sheet.record();

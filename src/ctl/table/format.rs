@@ -1,41 +1,16 @@
-//! What each kind of file provides to `table load`: its rows, and the result of its check.
+//! What the check of each kind of file provides to `table load`.
 
-use super::input::Lines;
 use super::print;
+use crate::bulk::chunks::{FileRow, Format};
 use crate::bulk::repeats::RepeatedKeys;
 use crate::bulk::warnings::Warnings;
-use beachdb_base::limits::MAX_VALUE_BYTES;
+use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_client::table::{Row, Table, TableError};
 
+/// Longest row of a file. It allows for doubled quotes, and for the escapes of a key.
+pub const MAX_ROW_BYTES: usize = 2 * MAX_VALUE_BYTES + 6 * MAX_KEY_BYTES;
 /// Rows that a dry run prints.
 const SAMPLE_ROWS: u64 = 5;
-
-/// A row of a file, as it is stored.
-#[derive(Clone, Default)]
-pub struct FileRow {
-    /// Where it begins.
-    pub line: u64,
-    /// Its encoded key.
-    pub key: Vec<u8>,
-    /// Its other columns, as the text form of a [`Row`].
-    pub value: Vec<u8>,
-}
-
-impl FileRow {
-    /// Fails if the value is too long to be stored.
-    pub fn check_length(&self) -> Result<(), String> {
-        match self.value.len() {
-            ..=MAX_VALUE_BYTES => Ok(()),
-            bytes => Err(format!("the row has {bytes} bytes, and the limit is {MAX_VALUE_BYTES}")),
-        }
-    }
-}
-
-/// The reader of a kind of file, after the check has understood the file.
-pub trait Format {
-    /// Replaces `row` with the next one; `false` at the end of the file. An error names the line.
-    fn next_row(&mut self, lines: &mut Lines, row: &mut FileRow) -> Result<bool, String>;
-}
 
 /// What the check of any kind of file has found so far.
 pub struct Summary {

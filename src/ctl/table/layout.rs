@@ -5,7 +5,7 @@
 
 use super::cells;
 use super::csv::{self, Cell};
-use super::input::Lines;
+use super::format::MAX_ROW_BYTES;
 use crate::bulk::input::Input;
 use crate::bulk::warnings::{Warnings, excerpt};
 use crate::cli::table_args::{Csv, HEAD_LINES, Quotes};
@@ -388,7 +388,7 @@ impl Head<'_> {
 }
 
 fn first_lines(input: &Input) -> Result<Vec<String>, String> {
-    let mut lines = Lines::of(input)?;
+    let mut lines = input.lines(MAX_ROW_BYTES)?;
     let mut head = Vec::new();
     let mut bytes = 0;
     while head.len() < HEAD_LINES && bytes < HEAD_BYTES && lines.advance()? {

@@ -5,28 +5,26 @@
 //!   errors, and the warnings. The second one only encodes and sends the rows.
 //! - Nothing is written if any row is invalid, unless the file changes between the two readings.
 
-use super::format::{Checked, FileRow, Format, Summary};
+use super::format::{Checked, MAX_ROW_BYTES, Summary};
 use super::grid::{Grid, Kinds, Style};
-use super::input::Lines;
 use super::layout::Layout;
 use super::visible::{visible, visible_json};
 use super::{first_pass, ndjson};
-use crate::bulk::chunks::Source;
+use crate::bulk::chunks::Chunks;
 use crate::bulk::input::Input;
-use crate::bulk::load::{Mode, refused};
+use crate::bulk::load::{Mode, check_usage, refused, send};
 use crate::bulk::progress::Progress;
-use crate::bulk::warnings::{self};
+use crate::bulk::warnings;
 use crate::cli::table_args::{Csv, Load};
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
-use beachdb_base::batch::WriteBatch;
 use beachdb_client::table::{Row, Table};
 use serde_json::{Value, json};
 use std::io::{self, Write};
 
 /// `table load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
-    crate::bulk::load::check_usage(session, &args.sending, Mode::Load)?;
+    check_usage(session, &args.sending, Mode::Load)?;
     let table = Table::open(session.regions()?, &args.name)?;
     let input = Input::open(&args.file, args.encoded.decoding(false)).map_err(refused)?;
     let checked = check(&input, &table, args).map_err(refused)?;
@@ -34,31 +32,8 @@ pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     if args.dry_run {
         return print_dry_run(&checked, &table, session.out.json);
     }
-    let lines = Lines::of(&input).map_err(refused)?;
-    let mut puts = Puts { format: checked.format, lines, last: FileRow::default() };
-    crate::bulk::load::send(session, &mut puts, input.bytes, &args.sending, Mode::Load)
-}
-
-/// The rows of a file as puts.
-struct Puts<'a> {
-    format: Box<dyn Format + 'a>,
-    lines: Lines,
-    last: FileRow,
-}
-
-impl Source for Puts<'_> {
-    fn next_row(&mut self) -> Result<Option<u64>, String> {
-        Ok(self.format.next_row(&mut self.lines, &mut self.last)?.then_some(self.last.line))
-    }
-
-    fn add_to(&mut self, batch: &mut WriteBatch) -> Result<(), String> {
-        let FileRow { line, key, value } = &self.last;
-        batch.put(key, value).map_err(|e| self.lines.lines.at_line(*line, &e.to_string()))
-    }
-
-    fn row_end(&self) -> (u64, u64) {
-        (self.lines.lines.number(), self.lines.lines.position())
-    }
+    let lines = input.lines(MAX_ROW_BYTES).map_err(refused)?;
+    send(session, Chunks::new(lines, checked.format, &args.sending), input.bytes, Mode::Load)
 }
 
 /// Recognizes the file, and reads all of it once.
@@ -66,7 +41,7 @@ pub fn check<'a>(input: &Input, table: &'a Table, args: &'a Load) -> Result<Chec
     let is_json = args.ndjson || args.csv == Csv::default() && ndjson::is_json(input)?;
     let layout = (!is_json).then(|| Layout::find(input, table, &args.csv)).transpose()?;
     let mut progress = Progress::new("checked", Some(input.bytes));
-    let (mut lines, summary) = (Lines::of(input)?, Summary::new(args.keep_last));
+    let (mut lines, summary) = (input.lines(MAX_ROW_BYTES)?, Summary::new(args.keep_last));
     let mut checked = match layout {
         Some(layout) => {
             first_pass::check(&mut lines, layout, table, &args.csv, summary, &mut progress)?

@@ -1,8 +1,8 @@
 //! table create, list, describe, drop; and the commands for one row: put, set, get, del.
 //!
 //! ```text
-//!   file ─► input ─► layout ─► first_pass ─► sheet ─┬─► load ─► batches
-//!             └────────────────► ndjson ────────────┘
+//!   file ─┬─► layout ─► first_pass ─► sheet ─┬─► load ─► batches
+//!         └─► ndjson ────────────────────────┘
 //!   rows ─► print ─► columns, CSV, NDJSON
 //! ```
 
@@ -11,7 +11,6 @@ mod csv;
 mod first_pass;
 mod format;
 mod grid;
-mod input;
 mod layout;
 mod load;
 mod ndjson;

@@ -2,13 +2,14 @@
 //!
 //! The parts of the key are members of each object.
 
-use super::format::{Checked, FileRow, Format, Summary};
-use super::input::Lines;
+use super::format::{Checked, MAX_ROW_BYTES, Summary};
 use super::parts;
 use super::print::ColumnNames;
+use crate::bulk::chunks::{FileRow, Format};
 use crate::bulk::input::Input;
 use crate::bulk::progress::Progress;
 use crate::bulk::warnings::{Warnings, excerpt};
+use crate::text::text_lines::TextLines;
 use beachdb_client::table::{KeyColumn, Row, Table};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ struct Ndjson<'a>(&'a Table);
 /// Whether the file begins like JSON, perhaps after a comment or a Markdown fence. The title of a
 /// CSV file may begin with a bracket.
 pub fn is_json(input: &Input) -> Result<bool, String> {
-    let mut lines = Lines::of(input)?;
+    let mut lines = input.lines(MAX_ROW_BYTES)?;
     while lines.advance()? {
         let line = lines.text().trim();
         if !line.is_empty() && !line.starts_with("//") && !line.starts_with("```") {
@@ -33,7 +34,7 @@ pub fn is_json(input: &Input) -> Result<bool, String> {
 
 /// Reads the whole file, and checks each row.
 pub fn check<'a>(
-    lines: &mut Lines,
+    lines: &mut TextLines,
     table: &'a Table,
     mut summary: Summary,
     progress: &mut Progress,
@@ -44,7 +45,7 @@ pub fn check<'a>(
     let mut sample = Vec::new();
     let mut types: BTreeMap<String, BTreeSet<&'static str>> = BTreeMap::new();
     while let Some(row) = format.read(lines, &mut encoded, &mut summary.warnings)? {
-        encoded.check_length().map_err(|why| lines.lines.at(&why))?;
+        encoded.check_length().map_err(|why| lines.at(&why))?;
         if summary.add(encoded.line, &encoded.key, &encoded.value)? {
             sample.push(encoded.clone());
         }
@@ -56,7 +57,7 @@ pub fn check<'a>(
                 }
             }
         }
-        progress.follow(&lines.lines);
+        progress.follow(lines);
     }
     let column = |name: &String| {
         let types = Vec::from_iter(types.get(name).into_iter().flatten().copied());
@@ -81,15 +82,15 @@ impl Ndjson<'_> {
     /// Reads the next row into `encoded`, and returns the columns that are not in its key.
     fn read(
         &self,
-        lines: &mut Lines,
+        lines: &mut TextLines,
         encoded: &mut FileRow,
         warnings: &mut Warnings,
     ) -> Result<Option<Row>, String> {
         while lines.advance()? {
             if !lines.text().trim().is_empty() {
-                encoded.line = lines.lines.number();
+                encoded.line = lines.number();
                 let row = self.encode(lines.text(), encoded, warnings);
-                return row.map(Some).map_err(|why| lines.lines.at(&why));
+                return row.map(Some).map_err(|why| lines.at(&why));
             }
         }
         Ok(None)
@@ -141,7 +142,7 @@ fn not_an_object(line: &str, error: &serde_json::Error) -> String {
 }
 
 impl Format for Ndjson<'_> {
-    fn next_row(&mut self, lines: &mut Lines, row: &mut FileRow) -> Result<bool, String> {
+    fn next_row(&mut self, lines: &mut TextLines, row: &mut FileRow) -> Result<bool, String> {
         Ok(self.read(lines, row, &mut Warnings::default())?.is_some())
     }
 }

@@ -2,12 +2,13 @@
 
 use super::cells::{self, ColumnType};
 use super::csv::{self, Cell};
-use super::format::{FileRow, Format};
-use super::input::{Lines, MAX_ROW_BYTES};
+use super::format::MAX_ROW_BYTES;
 use super::layout::Layout;
 use super::parts;
+use crate::bulk::chunks::{FileRow, Format};
 use crate::bulk::record::Record;
 use crate::cli::table_args::{Csv, Decimal, Quotes, Total};
+use crate::text::text_lines::TextLines;
 use beachdb_client::table::{KeyColumn, Part, PartType, Table};
 use serde_json::Value;
 
@@ -97,20 +98,23 @@ impl<'a> Sheet<'a> {
     }
 
     /// Adds the last line of `lines`. [`Sheet::entry`] then returns what it has completed.
-    pub fn add_line(&mut self, lines: &Lines) {
+    pub fn add_line(&mut self, lines: &TextLines) {
         if !self.record.is_open() {
-            self.first_line = lines.lines.number();
+            self.first_line = lines.number();
         }
         let is_above_rows = self.first_line < self.layout.first_row_line;
         // Within quotes, a byte-order mark is data.
-        let marks = if self.record.is_open() { lines.lines.removed_marks() } else { 0 };
+        let marks = if self.record.is_open() { lines.removed_marks() } else { 0 };
         match marks {
             _ if is_above_rows => self.record.add_line(b""),
             0 => self.record.add_line(lines.text().as_bytes()),
             _ => self.record.add_line(("\u{feff}".repeat(marks) + lines.text()).as_bytes()),
         }
-        for _ in 0..lines.extra_returns() {
-            self.record.keep_return();
+
+        // So are the carriage returns at the end of the line.
+        if lines.has_extra_return() {
+            let more = lines.line().iter().rev().take_while(|byte| **byte == b'\r').count();
+            (0..=more).for_each(|_| self.record.keep_return());
         }
     }
 
@@ -209,15 +213,15 @@ pub fn total_in<'c>(cells: &[Cell<'c>]) -> Option<&'c str> {
 }
 
 impl Format for Sheet<'_> {
-    fn next_row(&mut self, lines: &mut Lines, row: &mut FileRow) -> Result<bool, String> {
+    fn next_row(&mut self, lines: &mut TextLines, row: &mut FileRow) -> Result<bool, String> {
         while lines.advance()? {
             self.add_line(lines);
-            let at = |why: String| lines.lines.at_line(self.first_line, &why);
+            let at = |why: String| lines.at_line(self.first_line, &why);
             if let Entry::Row(cells) = self.entry().map_err(at)? {
                 row.line = self.first_line;
                 return self.encode(&cells, row).map(|()| true).map_err(at);
             }
         }
-        self.check_end().map(|()| false).map_err(|(line, why)| lines.lines.at_line(line, &why))
+        self.check_end().map(|()| false).map_err(|(line, why)| lines.at_line(line, &why))
     }
 }

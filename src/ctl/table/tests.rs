@@ -1,10 +1,10 @@
 //! How files become rows. Tests with a server are in `tests/black_box/beachctl/tables.rs`.
 
-use super::format::{Checked, FileRow};
+use super::format::{Checked, MAX_ROW_BYTES};
 use super::grid::{Grid, Kinds, Style};
-use super::input::Lines;
 use super::load::check;
 use super::{cells, csv};
+use crate::bulk::chunks::FileRow;
 use crate::bulk::input::Input;
 use crate::cli::table_args::{Decimal, Load};
 use beachdb_client::table::{Row, Table};
@@ -25,7 +25,7 @@ fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, Stri
     let rows = checked.sample_rows(&table).unwrap().iter().map(ToString::to_string).collect();
     // The second reading must find the rows of the first one, in the library's form.
     let Checked { mut format, sample, summary, .. } = checked;
-    let mut lines = Lines::of(&input)?;
+    let mut lines = input.lines(MAX_ROW_BYTES)?;
     let mut row = FileRow::default();
     let mut count = 0;
     while format.next_row(&mut lines, &mut row).unwrap() {

@@ -46,6 +46,8 @@ impl Read for Counted {
 pub struct TextLines {
     input: BufReader<TextReader<Counted>>,
     name: String,
+    /// The last line read.
+    line: Vec<u8>,
     /// Longest line, without its end.
     line_bytes_max: usize,
     /// The last byte of each line.
@@ -95,19 +97,18 @@ impl TextLines {
         let source = Rc::new(Cell::new(0));
         let counted = Counted { input, bytes: Rc::clone(&source) };
         let input = BufReader::with_capacity(BUFFER_BYTES, TextReader::new(counted, decoding));
-        let last = LineEnd::None;
-        let first = LineEnd::None;
         Self {
             input,
             name,
+            line: Vec::new(),
             line_bytes_max,
             terminator: b'\n',
             number: 0,
             converted: 0,
             source,
-            last,
+            last: LineEnd::None,
             removed_marks: 0,
-            first,
+            first: LineEnd::None,
             advice: "name its encoding with --encoding, such as windows-1252",
         }
     }
@@ -130,12 +131,13 @@ impl TextLines {
         Self { terminator: b'\r', ..self }
     }
 
-    /// Replaces `line` with the next line; `false` at the end of the file. An error names the line.
-    pub fn next(&mut self, line: &mut Vec<u8>) -> Result<bool, String> {
-        line.clear();
+    /// Reads the next line; `false` at the end of the file. An error names the line.
+    pub fn advance(&mut self) -> Result<bool, String> {
+        self.line.clear();
         // Its end, and marks.
         let read_max = self.line_bytes_max + 2 + MARK.len();
-        let read = self.input.by_ref().take(read_max as u64).read_until(self.terminator, line);
+        let read =
+            self.input.by_ref().take(read_max as u64).read_until(self.terminator, &mut self.line);
         let read = read.map_err(|e| match e.kind() {
             io::ErrorKind::InvalidData => format!("{e}; {}", self.advice),
             _ => e.to_string(),
@@ -146,6 +148,7 @@ impl TextLines {
         }
         self.number += 1;
         self.converted += read as u64;
+        let line = &mut self.line;
         let has_feed = line.ends_with(b"\n");
         let text = line.strip_suffix(b"\n").unwrap_or(line);
         let length = text.strip_suffix(b"\r").unwrap_or(text).len();
@@ -159,15 +162,27 @@ impl TextLines {
         self.removed_marks = line.chunks(MARK.len()).take_while(|bytes| *bytes == MARK).count();
         line.drain(..self.removed_marks * MARK.len());
         if line.len() > self.line_bytes_max || (read == read_max && !has_feed) {
-            let why = format!("longer than any key and value{}", self.lone_returns(line));
+            let error = self.syntax_error("longer than any key and value");
             // It may go on, so that the file is not cut off here.
             self.last = LineEnd::LineFeed;
-            return Err(self.at(&why));
+            return Err(error);
         }
         if self.number == 1 {
             self.first = self.last;
         }
         Ok(true)
+    }
+
+    /// The last line read.
+    pub fn line(&self) -> &[u8] {
+        &self.line
+    }
+
+    /// The same as text. The decoding must not be [`Decoding::Bytes`].
+    pub fn text(&self) -> &str {
+        let text = str::from_utf8(&self.line).expect("the reader decodes strictly");
+        // A line may end with `\r\r\n`, or one line of a file with lone returns with `\r\n`.
+        text.trim_start_matches('\n').trim_end_matches('\r')
     }
 
     /// The name of the file in messages.
@@ -232,15 +247,14 @@ impl TextLines {
         (share / u128::from((self.converted + buffered).max(1))) as u64
     }
 
-    /// What to add to an error of this line when it seems to be several: they may end with `\r`
-    /// alone.
-    pub fn lone_returns(&self, line: &[u8]) -> &'static str {
+    /// Like [`Self::at`], with advice if the line seems to be several that end with `\r` alone.
+    pub fn syntax_error(&self, why: &str) -> String {
         let has_feed = matches!(self.last, LineEnd::LineFeed | LineEnd::Windows);
-        if self.number == 1 && line.contains(&b'\r') && !has_feed {
-            "; its lines end with carriage returns alone: save it with line feeds"
-        } else {
-            ""
+        if self.number == 1 && self.line.contains(&b'\r') && !has_feed {
+            let advice = "its lines end with carriage returns alone: save it with line feeds";
+            return self.at(&format!("{why}; {advice}"));
         }
+        self.at(why)
     }
 }
 
@@ -255,10 +269,9 @@ mod tests {
 
     fn all(bytes: &[u8]) -> Vec<String> {
         let mut lines = lines(bytes, 100);
-        let mut line = Vec::new();
         let mut out = Vec::new();
-        while lines.next(&mut line).unwrap() {
-            out.push(String::from_utf8(line.clone()).unwrap());
+        while lines.advance().unwrap() {
+            out.push(String::from_utf8(lines.line().to_vec()).unwrap());
         }
         assert_eq!((lines.number(), lines.position()), (out.len() as u64, bytes.len() as u64));
         out
@@ -279,20 +292,20 @@ mod tests {
         for (text, is_short) in
             [("1234", true), ("1234\r\n", true), ("\u{feff}1234\r\n5", true), ("12345\n", false)]
         {
-            let read = lines(text.as_bytes(), 4).next(&mut Vec::new());
+            let read = lines(text.as_bytes(), 4).advance();
             assert_eq!(read.is_ok(), is_short, "{text:?}: {read:?}");
         }
         let mut long = lines(&[b'1'; 100], 4);
-        assert!(long.next(&mut Vec::new()).is_err() && !long.is_cut());
-        let why = lines(b"1\r2\r3\r4\r5\r", 4).next(&mut Vec::new()).unwrap_err();
+        assert!(long.advance().is_err() && !long.is_cut());
+        let why = lines(b"1\r2\r3\r4\r5\r", 4).advance().unwrap_err();
         assert!(why.starts_with("test line 1: longer ") && why.contains("returns alone"), "{why}");
     }
 
     #[test]
     fn other_encoding_is_refused_at_its_line() {
         let mut lines = lines(b"K\xc3\xb6ln\nK\xf6ln\n", 100);
-        assert!(lines.next(&mut Vec::new()).unwrap());
-        let why = lines.next(&mut Vec::new()).unwrap_err();
+        assert!(lines.advance().unwrap());
+        let why = lines.advance().unwrap_err();
         assert!(why.starts_with("test line 2: ") && why.contains("--encoding"), "{why}");
     }
 
@@ -303,7 +316,7 @@ mod tests {
             (b"\x1f\x8b\x08\0", "compressed"),
             (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
         ] {
-            let why = lines(bytes, 100).next(&mut Vec::new()).unwrap_err();
+            let why = lines(bytes, 100).advance().unwrap_err();
             assert!(why.starts_with("test line 1: ") && why.contains(cause), "{why}");
         }
     }
