@@ -22,7 +22,7 @@ pub(crate) fn run(out: Output, args: &Cert) -> Result<(), Failure> {
     let now = wall_clock();
     let [ca_cert, ca_key] = paths(&args.dir, CA);
     let is_new = !ca_cert.exists() && !ca_key.exists();
-    let read = |path: &Path| crate::text::bytes::read_text(path, MAX_PEM_BYTES);
+    let read = |path: &Path| crate::text::files::read_text(path, MAX_PEM_BYTES);
     let ca = if is_new {
         Authority::create(now).map_err(Failure::Failed)?
     } else {

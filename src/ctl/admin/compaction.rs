@@ -48,9 +48,7 @@ pub(crate) fn on_all_nodes(session: &mut Session, args: &Compact) -> Result<(), 
         match reclaim(session, &endpoint, &request) {
             Ok(bytes) => freed += bytes,
             Err(Failure::OutputClosed) => {}
-            Err(failure) => {
-                failures.push(format!("{endpoint}: {}", failure.message().unwrap_or_default()))
-            }
+            Err(failure) => failures.push(format!("{endpoint}: {failure}")),
         }
     }
     eprintln!(

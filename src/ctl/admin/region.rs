@@ -9,14 +9,13 @@ mod placement;
 mod replace;
 mod split;
 
-pub use crate::cli::region_args as args;
 pub(super) use placement::replace_in_others;
 pub(super) use replace::first_replica;
 
+use crate::cli::region_args::Region as Command;
 use crate::cluster::regions::skip_new_nodes;
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
-use args::Region as Command;
 
 /// `region`.
 pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {

@@ -146,10 +146,7 @@ pub fn verify(session: &mut Session, args: &Verify) -> Result<(), Failure> {
         match verify_at(session, endpoint, args) {
             Ok(()) | Err(Failure::OutputClosed) => {}
             Err(Failure::Failed(why)) => damaged.push(format!("{endpoint}: {why}")),
-            Err(other) => unchecked.push(format!(
-                "{endpoint} was not checked: {}",
-                other.message().unwrap_or_default()
-            )),
+            Err(other) => unchecked.push(format!("{endpoint} was not checked: {other}")),
         }
     }
     let message = [&damaged[..], &unchecked].concat().join("\nbeachctl: ");

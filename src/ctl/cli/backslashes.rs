@@ -89,7 +89,7 @@ impl Backslashes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text::bytes::show;
+    use crate::text::escapes::show;
 
     const PLAIN: Backslashes = Backslashes { raw: false, decodes: false, is_at_prompt: false };
     const RAW: Backslashes = Backslashes { raw: true, ..PLAIN };

@@ -75,13 +75,11 @@ impl Differences {
         let mut found = Self::default();
         let mut answers = Vec::new();
         for region in map.iter() {
-            match Logins::of(&mut session.at(region.id, region.endpoints())) {
+            match Logins::of(&mut session.in_region(region)) {
                 Ok(logins) => answers.push((region.id, logins)),
-                Err(failure) => found.unknown.push(format!(
-                    "region {} was not compared: {}",
-                    region.id,
-                    failure.message().unwrap_or_default()
-                )),
+                Err(failure) => {
+                    found.unknown.push(format!("region {} was not compared: {failure}", region.id))
+                }
             }
         }
 

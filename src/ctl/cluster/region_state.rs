@@ -20,7 +20,7 @@ impl RegionState {
     ) -> Vec<Self> {
         std::thread::scope(|scope| {
             let asking = map.by_key().into_iter().map(|region| {
-                let there = session.at(region.id, region.endpoints());
+                let there = session.in_region(region);
                 scope.spawn(move || Self { region: region.clone(), survey: take(&there) })
             });
             let asking: Vec<_> = asking.collect();

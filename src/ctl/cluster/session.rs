@@ -2,6 +2,7 @@
 
 use crate::cli::args::Global;
 use crate::text::output::{Failure, Output};
+use beachdb_base::region::Region;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_client::{
     Client, ClientError, ClientOptions, ClientTls, Endpoints, Home, Login, Regions,
@@ -42,15 +43,13 @@ impl Session {
         global.tls.tls = global.tls.tls || endpoints.tls;
         let tls = global.tls.load().map_err(|e| Failure::Usage(e.to_string()))?;
         let login = global.login.load().map_err(|e| Failure::Usage(e.to_string()))?;
-        let mapped_at = Nanos::ZERO;
-        let clock = OsClock::new();
         Ok(Self {
             global,
             out,
             regions: None,
             home: Home::default(),
-            mapped_at,
-            clock,
+            mapped_at: Nanos::ZERO,
+            clock: OsClock::new(),
             is_in_region: false,
             region_note: RegionNote::default(),
             tls,
@@ -142,11 +141,16 @@ impl Session {
     /// A session like this one, for these endpoints of one region.
     pub(crate) fn at(&self, region: RegionId, endpoints: Vec<String>) -> Self {
         let global = Global { endpoints, region: Some(region.0), ..self.global.clone() };
-        Self { global, is_in_region: true, ..self.twin() }
+        Self { global, is_in_region: true, ..self.sibling() }
+    }
+
+    /// A session like this one, for all known addresses of a region.
+    pub(crate) fn in_region(&self, region: &Region) -> Self {
+        self.at(region.id, region.endpoints())
     }
 
     /// A session like this one, with its own connections.
-    pub(crate) fn twin(&self) -> Self {
+    pub(crate) fn sibling(&self) -> Self {
         Self {
             global: self.global.clone(),
             out: self.out,

@@ -33,7 +33,7 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
     let mut regions = None;
     let survey = match &args.from {
         Some(file) => {
-            let text = crate::text::bytes::read_text(file, MAX_SAVED_BYTES)?;
+            let text = crate::text::files::read_text(file, MAX_SAVED_BYTES)?;
             let document = serde_json::from_str::<Value>(&text).ok().map(printable::escaped);
             document.as_ref().and_then(Survey::from_json).ok_or_else(|| {
                 Failure::Failed(format!("{} was not written by doctor --save", file.display()))

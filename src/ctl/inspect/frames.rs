@@ -4,8 +4,8 @@
 use super::hex_dump;
 use crate::cli::args::{Frame, FrameEncode, FrameExplain, FrameInput};
 use crate::cluster::session::Session;
-use crate::text::bytes::read_all;
 use crate::text::document::Line;
+use crate::text::files::read_all;
 use crate::text::output::Failure;
 use beachdb_base::batch::BatchRef;
 use beachdb_base::text_reader::{Decoding, decode};

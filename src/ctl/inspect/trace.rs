@@ -30,7 +30,7 @@ const MAX_DUMP_BYTES: usize = 64 << 20;
 
 /// A dump, with a word on stderr about what is missing in it.
 fn read(file: &Path) -> Result<Dump, Failure> {
-    let bytes = crate::text::bytes::read_all(file, MAX_DUMP_BYTES)?;
+    let bytes = crate::text::files::read_all(file, MAX_DUMP_BYTES)?;
     let dump = dump::decode(&bytes).map_err(|e| Failure::cannot("read", file, e))?;
     if let Some(fault) = &dump.fault {
         eprintln!("beachctl: {}: {fault}", file.display());

@@ -4,13 +4,13 @@ use super::lock;
 use super::watch::end_if_unread;
 use crate::cli::args::Elect as Args;
 use crate::cluster::session::Session;
-use crate::text::document::{Line, add_key, add_value};
+use crate::text::document::{add_key, add_value};
 use crate::text::output::{Failure, Output};
 use crate::text::readable::show;
 use beachdb_base::txn::Entry;
 use beachdb_client::Election;
 use serde_json::json;
-use std::io::{self, Write};
+use std::io;
 
 /// `elect`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
@@ -61,11 +61,8 @@ fn print(out: Output, leader: Option<&Entry>) -> io::Result<()> {
     let Some(Entry { key, value, created, lease, .. }) = leader else {
         return out.line("none", &json!({"leader": false}));
     };
-    if !out.json {
-        return writeln!(io::stdout(), "{created}\t{}", show(value, false));
-    }
     let mut document = json!({"leader": true, "fence": created.0, "lease": lease.0});
     add_key(&mut document, key, false);
     add_value(&mut document, value, false);
-    writeln!(io::stdout(), "{}", Line(&document))
+    out.line(&format!("{created}\t{}", show(value, false)), &document)
 }

@@ -20,13 +20,12 @@ use crate::cli::backslashes::Backslashes;
 use crate::cluster::session::Session;
 use crate::process::job::{self, Job, not_started};
 use crate::process::signals::{self, Signals};
-use crate::text::bytes;
-use crate::text::document::{Line, add_key};
+use crate::text::document::add_key;
+use crate::text::escapes;
 use crate::text::output::Failure;
 use crate::text::readable::{quote, show};
 use beachdb_client::{ErrorCode, LeaseState, Lock};
 use serde_json::json;
-use std::io::{self, Write};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -61,10 +60,9 @@ pub(super) fn hold(
 ) -> Result<(), Failure> {
     let signals = Signals::catch().map_err(|e| not_started("cannot catch signals", &e))?;
     let lock = acquire(session, &signals, (name, value), args)?;
-    let held = HeldLock { lock: &lock };
     let result = match args.command.is_empty() {
-        true => held.until_signal(session, &signals),
-        false => held.while_running(args, &signals),
+        true => hold_until_signal(&lock, session, &signals),
+        false => hold_while_running(&lock, args, &signals),
     };
     // From here on, a second Ctrl-C ends this program at once.
     drop(signals);
@@ -108,102 +106,88 @@ fn acquire(
     }
 }
 
-/// A lock that was acquired.
-struct HeldLock<'a> {
-    lock: &'a Lock,
+/// Whether the cluster has reported that the lock is lost. The first call starts a watch of the
+/// lock's key.
+fn is_gone(lock: &Lock) -> bool {
+    lock.lease().wait_lost(Duration::ZERO) == LeaseState::Ended
 }
 
-impl HeldLock<'_> {
-    /// Whether the cluster has reported that the lock is lost. The first call starts a watch of the
-    /// lock's key.
-    fn is_gone(&self) -> bool {
-        self.lock.lease().wait_lost(Duration::ZERO) == LeaseState::Ended
-    }
+fn lost(lock: &Lock, consequence: &str) -> Failure {
+    let key = quote(lock.key());
+    let why = match lock.lease().renewal_error() {
+        Some(e) if is_gone(lock) && e.code() == Some(ErrorCode::WrongCluster) => {
+            format!("is lost ({e})")
+        }
+        _ if is_gone(lock) => {
+            "is lost, because its lease has ended or its key was deleted or changed".into()
+        }
+        Some(e) => format!("may be lost, because its lease was not renewed in time ({e})"),
+        None => "may be lost, because its lease was not renewed in time".into(),
+    };
+    Failure::LockLost(format!("the lock {key} {why}{consequence}"))
+}
 
-    fn lost(&self, consequence: &str) -> Failure {
-        let key = quote(self.lock.key());
-        let why = match self.lock.lease().renewal_error() {
-            Some(e) if self.is_gone() && e.code() == Some(ErrorCode::WrongCluster) => {
-                format!("is lost ({e})")
-            }
-            _ if self.is_gone() => {
-                "is lost, because its lease has ended or its key was deleted or changed".into()
-            }
-            Some(e) => format!("may be lost, because its lease was not renewed in time ({e})"),
-            None => "may be lost, because its lease was not renewed in time".into(),
-        };
-        Failure::LockLost(format!("the lock {key} {why}{consequence}"))
-    }
+fn hold_until_signal(lock: &Lock, session: &Session, signals: &Signals) -> Result<(), Failure> {
+    let fence = lock.fence();
+    let lease = lock.lease();
+    let key = lock.key();
+    let text = format!("OK fence={fence} lease={} key={}", lease.id(), show(key, false));
+    let mut document = json!({"fence": fence, "lease": lease.id().0});
+    add_key(&mut document, key, false);
+    session.out.line(&text, &document)?;
 
-    fn until_signal(&self, session: &Session, signals: &Signals) -> Result<(), Failure> {
-        let fence = self.lock.fence();
-        let lease = self.lock.lease();
-        let key = self.lock.key();
-        if session.out.json {
-            let mut document = json!({"fence": fence, "lease": lease.id().0});
-            add_key(&mut document, key, false);
-            writeln!(io::stdout(), "{}", Line(&document))?;
-        } else {
-            writeln!(
-                io::stdout(),
-                "OK fence={fence} lease={} key={}",
-                lease.id(),
-                show(key, false)
-            )?;
+    while !is_gone(lock) && lease.is_held() {
+        if signals.wait(TICK.min(lease.time_left())).is_some() {
+            return Ok(());
         }
-        while !self.is_gone() && lease.is_held() {
-            if signals.wait(TICK.min(lease.time_left())).is_some() {
-                return Ok(());
-            }
-        }
-        Err(self.lost(""))
     }
+    Err(lost(lock, ""))
+}
 
-    fn while_running(&self, args: &Holding, signals: &Signals) -> Result<(), Failure> {
-        let lease = self.lock.lease();
-        let grace = lease.ttl() / 6;
-        // After a long wait in an outage, the last renewal may be old.
-        while lease.time_left() <= 2 * grace && !self.is_gone() && lease.is_held() {
-            if let Some(signal) = signals.wait(TICK) {
-                return Err(Failure::Status(job::code_of_signal(signal as i32)));
-            }
+fn hold_while_running(lock: &Lock, args: &Holding, signals: &Signals) -> Result<(), Failure> {
+    let lease = lock.lease();
+    let grace = lease.ttl() / 6;
+    // After a long wait in an outage, the last renewal may be old.
+    while lease.time_left() <= 2 * grace && !is_gone(lock) && lease.is_held() {
+        if let Some(signal) = signals.wait(TICK) {
+            return Err(Failure::Status(job::code_of_signal(signal as i32)));
         }
-        if self.is_gone() || !lease.is_held() {
-            return Err(self.lost("; the command was not started"));
-        }
-        let variables = [
-            ("BEACH_FENCE", self.lock.fence().to_string()),
-            ("BEACH_LEASE", lease.id().to_string()),
-            ("BEACH_LOCK_KEY", bytes::show(self.lock.key(), false)),
-        ];
-        let mut job = Job::start(&args.command, &variables, || lease.time_left())?;
-        let mut ended_at = None;
-        while !self.is_gone() {
-            let left = job.allow(|| lease.time_left());
-            if left <= grace {
-                break;
-            }
-            if let Some(code) = job.exit_code() {
-                if !job.has_group() {
-                    return if code == 0 { Ok(()) } else { Err(Failure::Status(code)) };
-                }
-                if ended_at.get_or_insert_with(Instant::now).elapsed() >= LINGER {
-                    eprintln!(
-                        "beachctl: the command has exited with {code}, but its process group still \
-                         ran {} s later, and was killed. To leave a daemon running, start it with setsid",
-                        LINGER.as_secs()
-                    );
-                    return Err(Failure::Status(code.max(1)));
-                }
-            }
-            if let Some(signal) = signals.wait(TICK.min(left - grace)) {
-                job.signal(signal);
-            }
-        }
-        let failure = self.lost("; the command was stopped, and may have done a part of its work");
-        job.stop(if self.is_gone() { grace.min(SHORT_GRACE) } else { grace });
-        Err(failure)
     }
+    if is_gone(lock) || !lease.is_held() {
+        return Err(lost(lock, "; the command was not started"));
+    }
+    let variables = [
+        ("BEACH_FENCE", lock.fence().to_string()),
+        ("BEACH_LEASE", lease.id().to_string()),
+        ("BEACH_LOCK_KEY", escapes::show(lock.key(), false)),
+    ];
+    let mut job = Job::start(&args.command, &variables, || lease.time_left())?;
+    let mut ended_at = None;
+    while !is_gone(lock) {
+        let left = job.allow(|| lease.time_left());
+        if left <= grace {
+            break;
+        }
+        if let Some(code) = job.exit_code() {
+            if !job.has_group() {
+                return if code == 0 { Ok(()) } else { Err(Failure::Status(code)) };
+            }
+            if ended_at.get_or_insert_with(Instant::now).elapsed() >= LINGER {
+                eprintln!(
+                    "beachctl: the command has exited with {code}, but its process group still \
+                     ran {} s later, and was killed. To leave a daemon running, start it with setsid",
+                    LINGER.as_secs()
+                );
+                return Err(Failure::Status(code.max(1)));
+            }
+        }
+        if let Some(signal) = signals.wait(TICK.min(left - grace)) {
+            job.signal(signal);
+        }
+    }
+    let failure = lost(lock, "; the command was stopped, and may have done a part of its work");
+    job.stop(if is_gone(lock) { grace.min(SHORT_GRACE) } else { grace });
+    Err(failure)
 }
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), Failure> {

@@ -195,7 +195,7 @@ pub(crate) fn parse(parser: &mut clap::Command, line: &[u8]) -> Result<Entered, 
             Ok(text) if !text.is_ascii() => text.replace('\\', "\\\\"),
             Err(_) if has_json => return Err("table takes UTF-8 only".to_owned()),
             Err(_) if raw => return Err("--raw takes UTF-8 only".to_owned()),
-            _ => crate::text::bytes::show(&token.bytes, false),
+            _ => crate::text::escapes::show(&token.bytes, false),
         });
     }
     let matches = parser.try_get_matches_from_mut(words);

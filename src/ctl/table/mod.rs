@@ -24,7 +24,7 @@ mod visible;
 use crate::cli::table_args as args;
 use crate::cluster::session::Session;
 use crate::keys::outcome::{expected, explain_condition, report_written};
-use crate::text::bytes::read_text;
+use crate::text::files::read_text;
 use crate::text::output::Failure;
 use args::Table as Command;
 use beachdb_base::batch::WriteBatch;
@@ -105,11 +105,10 @@ pub(crate) fn first_parts(
             visible(&table.key_text())
         )));
     }
-    let parts = table.key().iter().zip(words).map(|(column, word)| parts::from_text(column, word));
-    Ok(table.encode_first_parts(&parts.collect::<Result<Vec<_>, _>>().map_err(Failure::Usage)?)?)
+    Ok(table.encode_first_parts(&parts::from_words(&table, words)?)?)
 }
 
-/// Makes one write, as `--exactly-once` says, and prints where it is in the log.
+/// Makes one write, and prints where it is in the log.
 fn write(
     session: &mut Session,
     write: impl Fn(&mut dyn Writer) -> Result<Written, TableError>,

@@ -1,7 +1,7 @@
 //! The parts of a key, from and to text. Only the type `bytes` has escapes.
 
 use crate::bulk::warnings::{Warnings, excerpt};
-use crate::text::bytes::show;
+use crate::text::escapes::show;
 use crate::text::output::Failure;
 use beachdb_client::table::{KeyColumn, Part, PartType, Table};
 use beachdb_proto::text;

@@ -27,3 +27,13 @@ pub fn show(bytes: &[u8], hex: bool) -> String {
     show_into(&mut out, bytes);
     String::from_utf8_lossy(&out).into_owned()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_backslashes_and_invisible_bytes_are_escaped() {
+        assert_eq!(show(b"a \"b\" \\ \t", false), "a \"b\" \\\\ \\x09");
+    }
+}

@@ -1,9 +1,9 @@
 //! Text in and out: results, errors, exit codes, escapes, words, and the lines of files.
 
-pub mod bytes;
 pub mod document;
-mod escapes;
+pub mod escapes;
 pub mod exit;
+pub mod files;
 pub mod output;
 pub mod printable;
 pub mod readable;

@@ -7,6 +7,7 @@ use crate::error_texts;
 use beachdb_client::ClientError;
 use beachdb_terminal::text::columns;
 use serde_json::{Value, json};
+use std::fmt;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -74,7 +75,7 @@ impl Failure {
     }
 
     /// An operation on a local file has failed.
-    pub(crate) fn cannot(verb: &str, file: &Path, why: impl std::fmt::Display) -> Self {
+    pub(crate) fn cannot(verb: &str, file: &Path, why: impl fmt::Display) -> Self {
         Self::Failed(format!("cannot {verb} {}: {why}", file.display()))
     }
 
@@ -105,7 +106,7 @@ impl Failure {
     }
 
     /// For people; `None`: it was printed already.
-    pub(crate) fn message(&self) -> Option<String> {
+    fn message(&self) -> Option<String> {
         Some(match self {
             Self::OutputClosed | Self::Silent | Self::Printed(_) | Self::Status(_) => return None,
             Self::Usage(message)
@@ -184,6 +185,12 @@ pub fn error_document(e: &ClientError) -> Value {
         }
     }
     document
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message().unwrap_or_default())
+    }
 }
 
 impl From<ClientError> for Failure {

@@ -44,6 +44,16 @@ pub fn for_stderr(escaped: String) -> String {
     if io::stderr().is_terminal() { with_letters(&escaped) } else { escaped }
 }
 
+/// Whether a terminal shows these bytes as they are: visible UTF-8, tabs, and line ends.
+#[must_use]
+pub fn is_printable(bytes: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let is_plain =
+        |line: &str| line.char_indices().all(|(at, c)| c == '\t' || is_readable(&line[..at], c));
+    text.split('\n').all(|line| is_plain(line.strip_suffix('\r').unwrap_or(line)))
+}
+
 /// Whether a character may reach a terminal as it is. `before` is the text that precedes it.
 #[must_use]
 pub fn is_readable(before: &str, found: char) -> bool {
@@ -127,5 +137,15 @@ mod tests {
             assert_eq!(with_letters(&escapes::show(bytes, false)), expected);
             assert_eq!(text::unescape(expected.as_bytes()).unwrap(), bytes);
         }
+    }
+
+    #[test]
+    fn printable_text_has_no_control_characters() {
+        for text in ["", "Köln\t🏖\r\nb\n", "C:\\temp", "\u{feff}Strand\u{ad}korb 5\u{2009}m"] {
+            assert!(is_printable(text.as_bytes()), "{text:?}");
+        }
+        let binary = [&b"a\x1b[31m"[..], b"\xff", b"over\rwritten", b"\0", "\u{9b}31m".as_bytes()];
+        assert!(!binary.into_iter().any(is_printable));
+        assert!(!is_printable("a\u{202e}b".as_bytes()) && is_printable("❤\u{fe0f}".as_bytes()));
     }
 }

@@ -3,7 +3,7 @@
 //! A byte-order mark and the end of a line (`\n` or `\r\n`) are no part of the line. A file that is
 //! no text, such as a workbook, is refused at its first line.
 
-use super::bytes::open;
+use super::files::open;
 use super::output::Failure;
 use beachdb_base::text_reader::{Decoding, TextReader};
 use std::cell::Cell;

@@ -98,8 +98,8 @@ fn enter(session: &mut Session, id: RegionId) -> Result<(Vec<RegionState>, Sessi
         ));
     }
     let states = collect_states(session)?;
-    let endpoints = find(session, id)?.endpoints();
-    Ok((states, session.at(id, endpoints)))
+    let region = find(session, id)?;
+    Ok((states, session.in_region(&region)))
 }
 
 /// Makes a node a voter of the region whose `members` these are, by the steps that are missing.
@@ -191,10 +191,9 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
         .map(|address| drop_replica(session, &after, from, &address))
     {
         Some(Ok(())) => {}
-        Some(Err(failure)) => failed.push(format!(
-            "node {from} has not deleted its old replica: {}",
-            failure.message().unwrap_or_default()
-        )),
+        Some(Err(failure)) => {
+            failed.push(format!("node {from} has not deleted its old replica: {failure}"))
+        }
         None if Anchor::find(&states, from, id).is_some() => {}
         None => eprintln!(
             "beachctl: warning: node {from} cannot be found, so it may still have the files of its old replica"
@@ -318,19 +317,18 @@ fn rebuild(
     let mut failed = Vec::new();
     for state in states {
         for member in state.members() {
-            let id = state.region.id;
-            let node = NodeId(member.node);
-            let is_well = state.has_replica(member) && member.is_voter();
-            if is_well || only.is_some_and(|only| only != node) {
+            let (id, node) = (state.region.id, NodeId(member.node));
+            let has_replica = state.has_replica(member);
+            if has_replica && member.is_voter() || only.is_some_and(|only| only != node) {
                 continue;
-            } else if state.has_replica(member) && only.is_some() {
-                let there = &mut session.at(id, state.region.endpoints());
-                let error = make_voter(there, &Replace { node: node.0, peer: None, wait }).err();
-                let why = error.map(|failure| failure.message().unwrap_or_default());
-                failed.extend(why.map(|why| format!("region {id}, node {node}: {why}")));
-                continue;
-            } else if state.has_replica(member) {
-                failed.push(format!("region {id}: node {node} is still a learner; run beachctl region add {id} --to {node}"));
+            }
+
+            let there = &mut session.in_region(&state.region);
+            let is_rebuilt = if has_replica && only.is_some() {
+                make_voter(there, &Replace { node: node.0, peer: None, wait }).map(|_| false)
+            } else if has_replica {
+                let advice = format!("run beachctl region add {id} --to {node}");
+                failed.push(format!("region {id}: node {node} is still a learner; {advice}"));
                 continue;
             } else if state.survey.leader().is_none() {
                 // The node may be about to create its replica by a split, and an empty one would
@@ -339,8 +337,16 @@ fn rebuild(
                     "region {id} has no leader that answers, so node {node} cannot get a replica"
                 ));
                 continue;
-            }
-            let Some(anchor) = Anchor::find(states, node, id) else {
+            } else if let Some(anchor) = Anchor::find(states, node, id) {
+                anchor.host(session, id).and_then(|(peer, status)| {
+                    if member.has_incarnation_of(&status) {
+                        // It was only starting.
+                        return Ok(false);
+                    }
+                    replace_lost(there, id, &Replace { node: node.0, peer: Some(peer), wait })?;
+                    Ok(true)
+                })
+            } else {
                 failed.push(format!(
                     "region {id}: no replica on node {node} answers; start the node. If its disk \
                      is lost, start it on an empty one with --join, and run beachctl member \
@@ -348,21 +354,9 @@ fn rebuild(
                 ));
                 continue;
             };
-            let replaced = anchor.host(session, id).and_then(|(peer, status)| {
-                if member.has_incarnation_of(&status) {
-                    // It was only starting.
-                    return Ok(false);
-                }
-                eprintln!("beachctl: region {id}: rebuilding the replica on node {node}");
-                let there = &mut session.at(id, state.region.endpoints());
-                replace_lost(there, &Replace { node: node.0, peer: Some(peer), wait }).map(|_| true)
-            });
-            match replaced {
-                Ok(is_replaced) => rebuilt += usize::from(is_replaced),
-                Err(failure) => failed.push(format!(
-                    "region {id}, node {node}: {}",
-                    failure.message().unwrap_or_default()
-                )),
+            match is_rebuilt {
+                Ok(is_rebuilt) => rebuilt += usize::from(is_rebuilt),
+                Err(failure) => failed.push(format!("region {id}, node {node}: {failure}")),
             }
         }
     }
@@ -371,7 +365,12 @@ fn rebuild(
 
 /// Replaces a member that is known to have lost its replica. The leader may need a moment to miss
 /// it.
-pub(super) fn replace_lost(there: &mut Session, args: &Replace) -> Result<LogIndex, Failure> {
+pub(super) fn replace_lost(
+    there: &mut Session,
+    region: RegionId,
+    args: &Replace,
+) -> Result<LogIndex, Failure> {
+    eprintln!("beachctl: region {region}: rebuilding the replica on node {}", args.node);
     let until = Instant::now() + REPLICA_TIMEOUT;
     loop {
         if let (index, true) = make_voter(there, args)? {

@@ -47,14 +47,10 @@ pub(crate) fn first_replica(
         .filter_map(|state| Some((state, state.members().iter().find(|m| m.node == args.node)?)))
         .collect();
     let Some(&first) = places.first() else { return make_voter(session, args) };
-    let enter = |state: &RegionState| session.at(state.region.id, state.region.endpoints());
+    let enter = |state: &RegionState| session.in_region(&state.region);
     let replace_at = |state: &RegionState, peer: String| {
-        eprintln!(
-            "beachctl: region {}: rebuilding the replica on node {}",
-            state.region.id, args.node
-        );
         let args = Replace { node: args.node, peer: Some(peer), wait: args.wait };
-        replace_lost(&mut enter(state), &args).map(|index| (index, true))
+        replace_lost(&mut enter(state), state.region.id, &args).map(|index| (index, true))
     };
     let node = NodeId(args.node);
     if let Some((state, anchor)) =

@@ -21,7 +21,7 @@ pub(super) struct LeaseLookup {
 impl LeaseLookup {
     /// For an export up to `end`.
     pub fn new(session: &Session, end: Vec<u8>) -> Self {
-        Self { session: session.twin(), end, ahead: VecDeque::new() }
+        Self { session: session.sibling(), end, ahead: VecDeque::new() }
     }
 
     /// The lease of the export's next key; 0 if it has none.
