@@ -84,7 +84,7 @@ fn refused_split_names_the_last_key() {
     node.ctl(&["del", &long]).ok();
     check("m").fails(1, r#"the key "p1234\x1b", which would move"#);
     check("p1235").ok();
-    node.ctl(&["put", r"p1234\x1b", "plain"]).ok();
+    node.ctl(&["put", "--escapes", r"p1234\x1b", "plain"]).ok();
     node.ctl(&["compact"]).ok();
     check("m").fails(1, "the key p0007, which would move");
     node.ctl(&["del", "p0007"]).ok();
@@ -97,7 +97,7 @@ fn etcdctl_after_a_split() {
     let (directory, node) = node(&[]);
     for flags in [&["--dry-run"][..], &[]] {
         let ran = node.ctl(&[&["region", "split", "--yes", "c"], flags].concat());
-        ran.fails(0, "etcd's API refuses the keys from c on");
+        ran.fails(0, "the keys from c on, and ranges and watches that include them");
     }
     let at = ["--dial-timeout=30s", "--command-timeout=30s", "--endpoints", &node.address(1)];
     let etcdctl = |args: &[&str]| run("etcdctl", &[&at, args].concat());
