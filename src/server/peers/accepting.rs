@@ -1,7 +1,7 @@
 //! The listener of the peer port, and the reply to HELLO. Both sides log the reason of a refusal.
 //!
 //! The node's [`handshake`] decides about a HELLO. This module only adds the
-//! [connection limits](super::places). The field `known` of the reply has the sender's incarnation
+//! [connection limits](super::limits). The field `known` of the reply has the sender's incarnation
 //! in the membership, so both sides can log a changed disk.
 
 use super::{Happened, Kind, Peers, Standing};
@@ -41,7 +41,7 @@ impl Peers {
     }
 
     fn admit(&mut self, now: Nanos, stream: Box<dyn Stream>, address: SocketAddr) {
-        self.make_place_to_greet(now);
+        self.evict_unidentified(now);
         let tls = match self.tls.as_ref().map(PeerTls::accept).transpose() {
             Ok(tls) => tls,
             Err(e) => {
@@ -64,14 +64,12 @@ impl Peers {
 
     /// Answers a [`Happened::Survey`].
     pub fn answer_survey(&mut self, now: Nanos, token: usize, reply: Result<SurveyReply, String>) {
-        let Some(socket) = self.sockets.get_mut(&token) else { return };
-        match reply {
-            Ok(reply) => socket.link.answer_survey(now, &reply),
-            Err(why) => socket
-                .link
-                .refuse(now, ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, why)),
-        }
-        self.mark_dirty(token);
+        self.queue_on(token, |link| match reply {
+            Ok(reply) => link.answer_survey(now, &reply),
+            Err(why) => {
+                link.refuse(now, ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, why))
+            }
+        });
     }
 
     /// Answers HELLO.
@@ -98,7 +96,7 @@ impl Peers {
         let known = standing.known(hello.replica.node);
         let answer = answer.and_then(|()| {
             self.supersede(now, token, &hello);
-            self.find_place(now, &hello.replica, standing)
+            self.check_connections(now, &hello.replica, standing)
         });
         let Some(socket) = self.sockets.get_mut(&token) else { return };
         let Kind::Accepted { address, from } = &mut socket.kind else { return };

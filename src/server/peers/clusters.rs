@@ -57,7 +57,7 @@ impl Peers {
         }
         let frame = PeerFrame::Cluster(cluster);
         if socket.link.send(now, Class::Urgent, 64, &frame).is_err() {
-            self.close(now, token, "no room to send the uid of the cluster");
+            self.close(now, token, "the send queue is too full for the uid of the cluster");
             return false;
         }
         self.mark_dirty(token);

@@ -24,3 +24,10 @@ pub enum Dial {
     /// A connection is up, or is being opened.
     Open(usize),
 }
+
+impl Dial {
+    /// The token of the connection, if there is one.
+    pub const fn token(self) -> Option<usize> {
+        if let Self::Open(token) = self { Some(token) } else { None }
+    }
+}

@@ -44,7 +44,7 @@ use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PeerHello, PeerWelcome};
 use beachdb_proto::{Survey, SurveyReply};
 use beachdb_raft::Message;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 
@@ -220,6 +220,19 @@ impl Peer {
         times
     }
 
+    /// When a lane needs its next attempt, or times out. A node without an address gets no attempt,
+    /// which would be due in every turn.
+    fn due_at(&self, lane: Lane) -> Option<Nanos> {
+        let slot = self.slot(lane);
+        match slot.dial {
+            Dial::Waiting(_) | Dial::Idle if self.address().is_empty() => None,
+            Dial::Waiting(at) | Dial::Resolving(at) => Some(at),
+            Dial::Idle if lane == Lane::Raft || !slot.held.is_empty() => Some(Nanos::ZERO),
+            Dial::Open(_) if lane == Lane::Bulk => Some(slot.used_at.plus(BULK_IDLE_NS)),
+            _ => None,
+        }
+    }
+
     fn is_wanted(&self) -> bool {
         self.stated.is_some() || self.inbound > 0
     }
@@ -242,7 +255,7 @@ impl Peer {
         self.stated = Some(address.to_owned());
         self.elsewhere = None;
         self.moved();
-        self.astray(is_other, is_elsewhere)
+        self.outdated_links(is_other, is_elsewhere)
     }
 
     /// Whether [`Peer::set_stated`] would change nothing with the same arguments as last time.
@@ -254,12 +267,16 @@ impl Peer {
 
     /// Returns the connections to a different replica, and those without a known replica that are
     /// being opened to a different address.
-    fn astray(&self, is_other: impl Fn(ReplicaId) -> bool, is_elsewhere: bool) -> Vec<usize> {
-        let leads_astray = |slot: &Slot| match slot.dial {
+    fn outdated_links(
+        &self,
+        is_other: impl Fn(ReplicaId) -> bool,
+        is_elsewhere: bool,
+    ) -> Vec<usize> {
+        let is_outdated = |slot: &Slot| match slot.dial {
             Dial::Open(token) if slot.replica.map_or(is_elsewhere, &is_other) => Some(token),
             _ => None,
         };
-        self.slots.iter().filter_map(leads_astray).collect()
+        self.slots.iter().filter_map(is_outdated).collect()
     }
 
     /// The member itself has dialed this node, and sent this address, or none. A node that was
@@ -275,7 +292,7 @@ impl Peer {
             self.elsewhere = None;
             self.moved();
         }
-        self.astray(|replica| replica != member, is_elsewhere)
+        self.outdated_links(|replica| replica != member, is_elsewhere)
     }
 
     /// An attempt to reach a member has failed. The next attempts use each of `others` that
@@ -364,28 +381,21 @@ impl Peers {
             return;
         }
 
-        let mut wanted = 0;
-        let mut astray = Vec::new();
+        let mut wanted = BTreeSet::new();
+        let mut outdated = Vec::new();
         standing.each_wanted(&mut |node, address| {
-            wanted += 1;
+            wanted.insert(node);
             let peer = self.peers.entry(node).or_default();
             peer.is_claimed = standing.claims(node, address);
             standing.proven_address(node).clone_into(&mut peer.proven);
-            astray.extend(peer.set_stated(address, standing.known(node)));
+            outdated.extend(peer.set_stated(address, standing.known(node)));
         });
-        for token in astray {
+        for token in outdated {
             self.close(now, token, "the membership entry of the node has changed");
         }
-        if self.peers.len() == wanted && self.peers.values().all(|peer| peer.stated.is_some()) {
-            return;
-        }
-        let mut named = std::collections::BTreeSet::new();
-        standing.each_wanted(&mut |node, _| {
-            named.insert(node);
-        });
         let mut gone = Vec::new();
         for (node, peer) in &mut self.peers {
-            if !named.contains(node) {
+            if !wanted.contains(node) {
                 peer.stated = None;
             }
             if !peer.is_wanted() {
@@ -415,8 +425,8 @@ impl Peers {
 
     fn drop_peer(&mut self, now: Nanos, node: NodeId) {
         for lane in Lane::ALL {
-            let slot = self.peers.get(&node).map(|peer| peer.slot(lane).dial);
-            if let Some(Dial::Open(token)) = slot {
+            if let Some(token) = self.peers.get(&node).and_then(|peer| peer.slot(lane).dial.token())
+            {
                 self.close(now, token, "the connection is no longer needed");
             }
         }
@@ -496,19 +506,9 @@ impl Peers {
         }
     }
 
-    /// When the next dial is due. Never for a node without an address: it would be due at every
-    /// turn.
+    /// When the next dial or timeout is due.
     pub(super) fn next_dial(&self) -> Option<Nanos> {
-        let lane = |peer: &Peer, lane| match peer.slot(lane).dial {
-            Dial::Waiting(_) | Dial::Idle if peer.address().is_empty() => None,
-            Dial::Waiting(at) | Dial::Resolving(at) => Some(at),
-            Dial::Idle if lane == Lane::Raft || !peer.slot(lane).held.is_empty() => {
-                Some(Nanos::ZERO)
-            }
-            Dial::Open(_) if lane == Lane::Bulk => Some(peer.slot(lane).used_at.plus(BULK_IDLE_NS)),
-            _ => None,
-        };
-        let lanes = self.peers.values().flat_map(|peer| Lane::ALL.map(|l| lane(peer, l)));
+        let lanes = self.peers.values().flat_map(|peer| Lane::ALL.map(|lane| peer.due_at(lane)));
         let introductions = self.introductions.values().map(|i| Some(i.deadline));
         lanes.chain(introductions).flatten().min()
     }
@@ -521,39 +521,7 @@ impl Peers {
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in nodes {
             for lane in Lane::ALL {
-                let Some(peer) = self.peers.get_mut(&node) else { continue };
-                let address = peer.address().to_owned();
-                let slot = peer.slot_mut(lane);
-                let due = match slot.dial {
-                    Dial::Waiting(at) if at <= now => true,
-                    Dial::Resolving(until) if until <= now => {
-                        self.stop_resolving(now, Purpose::Lane(node, lane));
-                        continue;
-                    }
-                    Dial::Idle => lane == Lane::Raft || !slot.held.is_empty(),
-                    Dial::Open(token) if lane == Lane::Bulk && slot.is_idle(now) => {
-                        self.close(now, token, "idle");
-                        continue;
-                    }
-                    _ => false,
-                };
-                if !due || address.is_empty() {
-                    continue;
-                }
-                if lane == Lane::Bulk && slot.held.is_empty() {
-                    slot.dial = Dial::Idle;
-                    continue;
-                }
-
-                // A cluster may have stopped before its roster had any names.
-                let mut extensions = standing.extensions(node);
-                extensions.name =
-                    extensions.name.or_else(|| self.me.expectations.name_at(&address));
-                let statement = (self.call_to(node), extensions);
-                if let Some(peer) = self.peers.get_mut(&node) {
-                    peer.slot_mut(lane).statement = statement;
-                }
-                self.dial(now, Purpose::Lane(node, lane), &address);
+                self.poll_lane(now, node, lane, standing);
             }
         }
         let late: Vec<u64> = self
@@ -564,6 +532,30 @@ impl Peers {
             .collect();
         for id in late {
             self.answer_introduction(now, id, Err("it did not respond within 5 s".to_owned()));
+        }
+    }
+
+    fn poll_lane(&mut self, now: Nanos, node: NodeId, lane: Lane, standing: &dyn Standing) {
+        let call = self.call_to(node);
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        if peer.due_at(lane).is_none_or(|at| at > now) {
+            return;
+        }
+
+        let address = peer.address().to_owned();
+        let slot = peer.slot_mut(lane);
+        match slot.dial {
+            Dial::Resolving(_) => self.stop_resolving(now, Purpose::Lane(node, lane)),
+            Dial::Open(token) => self.close(now, token, "idle"),
+            _ if lane == Lane::Bulk && slot.held.is_empty() => slot.dial = Dial::Idle,
+            Dial::Idle | Dial::Waiting(_) => {
+                // A cluster may have stopped before its roster had any names.
+                let mut extensions = standing.extensions(node);
+                extensions.name =
+                    extensions.name.or_else(|| self.me.expectations.name_at(&address));
+                slot.statement = (call, extensions);
+                self.dial(now, Purpose::Lane(node, lane), &address);
+            }
         }
     }
 
@@ -593,22 +585,21 @@ impl Peers {
     /// The address to which the lane `raft` is connected. It may differ from the node's advertised
     /// address.
     fn reached_at(&self, node: NodeId) -> Option<SocketAddr> {
-        let raft = self.peers.get(&node)?.slot(Lane::Raft);
-        let Dial::Open(token) = raft.dial else { return None };
+        let token = self.peers.get(&node)?.slot(Lane::Raft).dial.token()?;
         self.sockets.get(&token)?.stream.socket().peer().ok()?
+    }
+
+    /// The addresses of a resolved name that have not been tried yet.
+    fn untried(&mut self, purpose: Purpose) -> Option<&mut VecDeque<SocketAddr>> {
+        Some(match purpose {
+            Purpose::Lane(node, lane) => &mut self.peers.get_mut(&node)?.slot_mut(lane).addresses,
+            Purpose::Introduction(id) => &mut self.introductions.get_mut(&id)?.addresses,
+        })
     }
 
     /// Dials the first of the addresses of a name.
     pub(super) fn dial_found(&mut self, now: Nanos, purpose: Purpose, found: VecDeque<SocketAddr>) {
-        let untried = match purpose {
-            Purpose::Lane(node, lane) => {
-                self.peers.get_mut(&node).map(|peer| &mut peer.slot_mut(lane).addresses)
-            }
-            Purpose::Introduction(id) => {
-                self.introductions.get_mut(&id).map(|it| &mut it.addresses)
-            }
-        };
-        if let Some(untried) = untried {
+        if let Some(untried) = self.untried(purpose) {
             *untried = found;
             self.counts.dials += 1;
             self.dial_next(now, purpose);
@@ -617,15 +608,9 @@ impl Peers {
 
     /// Dials the next address of a resolved name. Returns false if none is left.
     pub(super) fn dial_next(&mut self, now: Nanos, purpose: Purpose) -> bool {
-        let next = match purpose {
-            Purpose::Lane(node, lane) => {
-                self.peers.get_mut(&node).and_then(|peer| peer.slot_mut(lane).addresses.pop_front())
-            }
-            Purpose::Introduction(id) => {
-                self.introductions.get_mut(&id).and_then(|i| i.addresses.pop_front())
-            }
+        let Some(address) = self.untried(purpose).and_then(VecDeque::pop_front) else {
+            return false;
         };
-        let Some(address) = next else { return false };
         self.connect(now, purpose, address);
         true
     }
@@ -789,7 +774,7 @@ impl Peers {
                 let Some(peer) = self.peers.get_mut(&node) else { return };
                 let slot = peer.slot_mut(lane);
                 if let Some(error) = &slot.last_error {
-                    self.quiet.forget(&cannot_reach(node, &address, error));
+                    self.log_repeats.forget(&cannot_reach(node, &address, error));
                 }
                 if lane == Lane::Bulk {
                     log::debug!("peers: connected node={replica} at={address} lane=bulk");
@@ -924,8 +909,8 @@ impl Peers {
             let line =
                 format!("peers: a connection ended node={replica} at={address} reason={why:?}");
             if lived >= STABLE_NS {
-                self.quiet.forget(&line);
-                self.quiet.forget(&connected(replica, &address));
+                self.log_repeats.forget(&line);
+                self.log_repeats.forget(&connected(replica, &address));
             }
             log_once!(warn, self, now, "{line}");
             self.happened.push(Happened::Event(Event::PeerUnreachable(replica)));

@@ -26,11 +26,10 @@ mod outbound;
 #[cfg(test)]
 mod tests;
 
-pub use outbound::{Class, NotTaken};
+pub use outbound::{Class, SendError};
 
+use beachdb_base::Nanos;
 use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
-use beachdb_base::raft_message::Body;
-use beachdb_base::{ClusterUid, Membership, Nanos, Term};
 use beachdb_proto::peer::{self, PeerFrame, PeerHello, PeerPong, PeerWelcome, ReportFrame};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use beachdb_proto::{Notice, Pulse, Survey, SurveyReply};
@@ -92,18 +91,9 @@ pub enum Received {
     Survey(Survey),
     /// The reply to this node's question.
     SurveyReply(SurveyReply),
-    /// The peer dialed us: answer with [`PeerLink::welcome`] or [`PeerLink::refuse`].
-    Hello(PeerHello),
-    /// The peer answered our HELLO: the link is up.
-    Welcome(PeerWelcome),
-    /// The peer's reply to PING.
-    Pong(PeerPong),
-    /// The first members of this cluster.
-    Begin(ClusterUid, Membership),
-    /// The following messages belong to this cluster.
-    Cluster(ClusterUid),
-    /// A message of raft.
-    Message(Term, Body),
+    /// A frame that this side may receive at this stage. HELLO needs [`PeerLink::welcome`] or
+    /// [`PeerLink::refuse`].
+    Frame(PeerFrame),
     /// The peer does not have this node as a member.
     Notice(Notice),
     /// The peer's report on its health.
@@ -123,7 +113,7 @@ pub enum Broken {
     Refused(ErrorReply),
     /// The peer sent an unexpected or invalid frame.
     #[error("{0}")]
-    Nonsense(String),
+    Invalid(String),
     /// It was silent for too long.
     #[error("{0}")]
     Silent(&'static str),
@@ -186,8 +176,7 @@ impl PeerLink {
     /// A link that this node dials for one question.
     pub fn surveying(now: Nanos, survey: &Survey) -> Self {
         let mut link = Self::new(now, Side::Dialed);
-        let queued = link.out.push(Class::Urgent, 1_024, |out| survey.encode(out).is_ok());
-        queued.expect("a new link has room for its first frame");
+        link.queue(Class::Urgent, 1_024, |out| survey.encode(out).is_ok());
         link
     }
 
@@ -233,14 +222,16 @@ impl PeerLink {
                         self.inbox.need()
                     );
                     let reply = ErrorReply::new(ErrorCode::FrameTooLarge, Effect::NotApplied, what);
-                    return Err(self.nonsense(now, reply));
+                    return Err(self.refuse_invalid(now, reply));
                 }
-                Err(e) => return Err(self.nonsense(now, e.reply())),
+                Err(e) => return Err(self.refuse_invalid(now, e.reply())),
             };
             if (self.side, self.stage) == (Side::Accepted, Stage::Up)
                 && let Some(report) = ReportFrame::decode(&frame)
             {
-                received.push(Received::Report(report.map_err(|e| self.nonsense(now, e.reply()))?));
+                received.push(Received::Report(
+                    report.map_err(|e| self.refuse_invalid(now, e.reply()))?,
+                ));
                 continue;
             }
             if self.stage == Stage::Up
@@ -268,7 +259,7 @@ impl PeerLink {
                 received.push(Received::SurveyReply(reply));
                 continue;
             }
-            let frame = peer::decode(frame).map_err(|e| self.nonsense(now, e.reply()))?;
+            let frame = peer::decode(frame).map_err(|e| self.refuse_invalid(now, e.reply()))?;
             self.take(now, frame, received)?;
         }
     }
@@ -277,7 +268,7 @@ impl PeerLink {
     /// that it sent.
     pub fn ask_for_tls(&mut self, now: Nanos, first: u8) -> Broken {
         if self.stage == Stage::Closing {
-            return Broken::Nonsense("it was already refused".into());
+            return Broken::Invalid("it was already refused".into());
         }
         if first != 0 {
             return self.refuse_text(now);
@@ -285,7 +276,7 @@ impl PeerLink {
         let what = "this node requires TLS from other nodes, but the connecting node does not use it: start every node with \
             --peer-tls-cert, --peer-tls-key, and --peer-tls-ca";
         let reply = ErrorReply::new(ErrorCode::WrongProtocol, Effect::NotApplied, what);
-        self.nonsense(now, reply)
+        self.refuse_invalid(now, reply)
     }
 
     /// The longest frame that is taken now.
@@ -302,21 +293,16 @@ impl PeerLink {
         frame: PeerFrame,
         received: &mut Vec<Received>,
     ) -> Result<(), Broken> {
-        match (self.side, self.stage, frame) {
-            (Side::Accepted, Stage::Greeting, PeerFrame::Hello(hello)) => {
-                self.stage = Stage::Judging;
-                received.push(Received::Hello(hello));
+        match (self.side, self.stage, &frame) {
+            (Side::Accepted, Stage::Greeting, PeerFrame::Hello(_)) => self.stage = Stage::Judging,
+            (Side::Dialed, Stage::Greeting, PeerFrame::Welcome(_)) => self.enter(now, Stage::Up),
+            (Side::Dialed, _, PeerFrame::Refused(error)) => {
+                return Err(Broken::Refused(error.clone()));
             }
-            (Side::Dialed, Stage::Greeting, PeerFrame::Welcome(welcome)) => {
-                self.enter(now, Stage::Up);
-                received.push(Received::Welcome(welcome));
-            }
-            (Side::Dialed, _, PeerFrame::Refused(error)) => return Err(Broken::Refused(error)),
-            (Side::Dialed, Stage::Up, PeerFrame::Pong(pong)) => {
+            (Side::Dialed, Stage::Up, PeerFrame::Pong(_)) => {
                 if let Some(asked_at) = self.asked_at.take() {
                     self.round_trip_ns = Some(now.since(asked_at));
                 }
-                received.push(Received::Pong(pong));
             }
             (Side::Accepted, Stage::Up, PeerFrame::Ping) => {
                 // A peer that does not read the replies needs no further ones.
@@ -326,17 +312,14 @@ impl PeerLink {
                         self.send_notice(&notice);
                     }
                 }
+                return Ok(());
             }
-            (Side::Accepted, Stage::Up, PeerFrame::Begin(cluster, members)) => {
-                received.push(Received::Begin(cluster, members));
-            }
-            (Side::Accepted, Stage::Up, PeerFrame::Cluster(cluster)) => {
-                received.push(Received::Cluster(cluster));
-            }
-            (Side::Accepted, Stage::Up, PeerFrame::Raft(term, message)) => {
-                received.push(Received::Message(term, message));
-            }
-            (_, _, frame) => {
+            (
+                Side::Accepted,
+                Stage::Up,
+                PeerFrame::Begin(..) | PeerFrame::Cluster(_) | PeerFrame::Raft(..),
+            ) => {}
+            _ => {
                 let opcode = frame.opcode();
                 let expected = match (self.side, self.stage) {
                     (Side::Accepted, Stage::Up) => "a message, BEGIN, CLUSTER, or PING",
@@ -346,16 +329,17 @@ impl PeerLink {
                 };
                 let what = format!("unexpected frame {opcode:#04x}: expected {expected}");
                 let reply = ErrorReply::new(ErrorCode::BadFrame, Effect::NotApplied, what);
-                return Err(self.nonsense(now, reply));
+                return Err(self.refuse_invalid(now, reply));
             }
         }
+        received.push(Received::Frame(frame));
         Ok(())
     }
 
-    fn nonsense(&mut self, now: Nanos, reply: ErrorReply) -> Broken {
+    fn refuse_invalid(&mut self, now: Nanos, reply: ErrorReply) -> Broken {
         let what = reply.message.clone();
         self.refuse(now, reply);
-        Broken::Nonsense(what)
+        Broken::Invalid(what)
     }
 
     /// The peer may send us messages.
@@ -389,9 +373,7 @@ impl PeerLink {
     }
 
     fn close_with(&mut self, now: Nanos, encode: impl FnOnce(&mut Vec<u8>) -> bool) {
-        if self.out.push(Class::Urgent, 1_024, encode).is_err() {
-            log::debug!("peers: no room for the last message on a connection");
-        }
+        self.queue(Class::Urgent, 1_024, encode);
         self.enter(now, Stage::Closing);
     }
 
@@ -401,7 +383,7 @@ impl PeerLink {
             out.extend_from_slice(NOT_FOR_TEXT);
             true
         });
-        Broken::Nonsense("it does not speak a protocol of BeachDB".into())
+        Broken::Invalid("it does not speak a protocol of BeachDB".into())
     }
 
     fn enter(&mut self, now: Nanos, stage: Stage) {
@@ -429,7 +411,7 @@ impl PeerLink {
         class: Class,
         weight: usize,
         frame: &PeerFrame,
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), SendError> {
         let sent = self.out.push(class, weight, |out| peer::encode(frame, out).is_ok());
         if sent.is_err() {
             self.dropped_at = Some(now);
@@ -437,31 +419,30 @@ impl PeerLink {
         sent
     }
 
-    /// Queues a report, unless that would take the room of Raft's messages.
+    /// Queues a frame whose loss does not make the link count as slow.
+    fn queue(&mut self, class: Class, weight: usize, encode: impl FnOnce(&mut Vec<u8>) -> bool) {
+        if let Err(why) = self.out.push(class, weight, encode) {
+            log::debug!("peers: dropped a frame reason={why:?} unsent_bytes={}", self.unsent());
+        }
+    }
+
+    /// Queues a report, unless Raft's messages may need the rest of the send queue.
     pub fn send_report(&mut self, frame: &ReportFrame) {
-        let encode = |out: &mut Vec<u8>| frame.encode(out).is_ok();
-        if self.unsent() > PEER_OUTPUT_BYTES / 2
-            || self.out.push(Class::Normal, 128 + frame.json.len(), encode).is_err()
-        {
-            log::debug!("peers: no room for a report unsent_bytes={}", self.unsent());
+        if self.unsent() <= PEER_OUTPUT_BYTES / 2 {
+            self.queue(Class::Normal, 128 + frame.json.len(), |out| frame.encode(out).is_ok());
         }
     }
 
     /// Queues a pulse. A peer that does not read the replies on its own link gets none.
     pub fn send_pulse(&mut self, pulse: &Pulse) {
-        if !self.is_up() || self.side == Side::Accepted && self.unsent() > 0 {
-            return;
-        }
-        if self.out.push(Class::Urgent, 128, |out| pulse.encode(out).is_ok()).is_err() {
-            log::debug!("peers: no room for a pulse unsent_bytes={}", self.unsent());
+        if self.is_up() && (self.side == Side::Dialed || self.unsent() == 0) {
+            self.queue(Class::Urgent, 128, |out| pulse.encode(out).is_ok());
         }
     }
 
     /// Queues a notice of removal.
     pub fn send_notice(&mut self, notice: &Notice) {
-        if self.out.push(Class::Urgent, 1_024, |out| notice.encode(out).is_ok()).is_err() {
-            log::debug!("peers: no room for a notice unsent_bytes={}", self.unsent());
-        }
+        self.queue(Class::Urgent, 1_024, |out| notice.encode(out).is_ok());
     }
 
     /// The TCP or the TLS handshake has ended. The next step of a dialed link gets its own time,

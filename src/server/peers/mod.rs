@@ -17,12 +17,12 @@
 //! | `deaths` | Detects that the process of a peer has died |
 //! | `names` | Name resolution, members first |
 //! | `accepting` | The listener, and the reply to HELLO |
-//! | `places` | The limits on connections and memory, for members and for other nodes |
+//! | `limits` | The limits on connections and memory, for members and for other nodes |
 //! | `clusters` | Keeps the nodes of different clusters apart |
 //! | `notices` | The frames by which a node learns of its removal |
 //! | `pulses` | The frames by which members compare their health |
 //! | `reports` | The frames for the page |
-//! | `quiet` | The suppression of repeated log lines |
+//! | `log_repeats` | The suppression of repeated log lines |
 //!
 //! # Invariants
 //! - A message is sent only on a link whose handshake named the exact replica that it is addressed
@@ -49,7 +49,7 @@
 /// does not hide the others.
 macro_rules! log_once {
     ($level:ident, $peers:expr, $now:expr, $($line:tt)+) => {
-        if let Some(line) = $peers.quiet.filter($now, &format!($($line)+)) {
+        if let Some(line) = $peers.log_repeats.filter($now, &format!($($line)+)) {
             log::$level!("{line}");
         }
     };
@@ -61,12 +61,12 @@ mod clusters;
 mod deaths;
 mod dial_state;
 mod dialing;
+mod limits;
 mod link;
+mod log_repeats;
 mod names;
 mod notices;
-mod places;
 mod pulses;
-mod quiet;
 mod reports;
 mod status;
 mod tcp_meter;
@@ -78,7 +78,7 @@ use crate::clients::client::ShortReads;
 use crate::net::listeners::Listeners;
 use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
-use crate::peers::link::{Broken, Class, NotTaken, PeerLink, Received};
+use crate::peers::link::{Broken, Class, PeerLink, Received, SendError};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
@@ -92,8 +92,8 @@ use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 use dial_state::{Dial, Purpose};
 use dialing::{Introduction, Peer};
+use log_repeats::LogRepeats;
 use names::Names;
-use quiet::Quiet;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
@@ -269,7 +269,7 @@ pub struct Peers {
     happened: Vec<Happened>,
     /// By sender, and by whether the frame is a request.
     reports: BTreeMap<(NodeId, bool), ReportFrame>,
-    quiet: Quiet,
+    log_repeats: LogRepeats,
     counts: Counts,
 }
 
@@ -308,7 +308,7 @@ impl Peers {
             received: Vec::new(),
             happened: Vec::new(),
             reports: BTreeMap::new(),
-            quiet: Quiet::default(),
+            log_repeats: LogRepeats::default(),
             counts: Counts::default(),
         }
     }
@@ -387,14 +387,8 @@ impl Peers {
     /// sockets on both sides, and look as if they arrived now. So the peers must dial again:
     /// messages on the new connections are new.
     pub fn stood_still(&mut self, now: Nanos) {
-        let is_raft = |socket: &Socket| {
-            matches!(
-                socket.kind,
-                Kind::Accepted { from: Some(PeerHello { lane: Lane::Raft, .. }), .. }
-            )
-        };
-        let tokens: Vec<usize> =
-            self.sockets.iter().filter(|(_, s)| is_raft(s)).map(|(token, _)| *token).collect();
+        let is_raft = |socket: &Socket| socket.dialer().is_some_and(|it| it.lane == Lane::Raft);
+        let tokens = self.tokens_of(is_raft);
         if !tokens.is_empty() {
             log_once!(
                 info,
@@ -427,13 +421,7 @@ impl Peers {
             return;
         }
 
-        let due: Vec<usize> = self
-            .sockets
-            .iter()
-            .filter(|(_, socket)| socket.link.next_deadline() <= now)
-            .map(|(token, _)| *token)
-            .collect();
-        for token in due {
+        for token in self.tokens_of(|socket| socket.link.next_deadline() <= now) {
             let Some(socket) = self.sockets.get_mut(&token) else { continue };
             match socket.link.tick(now) {
                 Ok(()) => self.mark_dirty(token),
@@ -444,6 +432,14 @@ impl Peers {
             }
         }
         self.dial_all(now, standing);
+    }
+
+    fn tokens_of(&self, is_meant: impl Fn(&Socket) -> bool) -> Vec<usize> {
+        self.sockets
+            .iter()
+            .filter(|(_, socket)| is_meant(socket))
+            .map(|(token, _)| *token)
+            .collect()
     }
 
     /// Reads the connections in rotation, until they are empty or the budget is used up.
@@ -518,7 +514,7 @@ impl Peers {
             Ok(Some(0)) => self.close(now, token, "the other side closed the connection"),
             Err(e) => {
                 if e.kind() == io::ErrorKind::InvalidData {
-                    self.turned_away(now, token, &e);
+                    self.log_failed_tls(now, token, &e);
                 }
                 self.close(now, token, &e.to_string());
             }
@@ -534,49 +530,9 @@ impl Peers {
         received: Received,
         standing: &dyn Standing,
     ) {
-        let is_refused = match &received {
-            Received::Hello(hello) => self.refuse_application(now, token, Some(hello), standing),
-            Received::Survey(_) => self.refuse_application(now, token, None, standing),
-            _ => false,
-        };
-        if is_refused {
-            return;
-        }
         let Some(socket) = self.sockets.get(&token) else { return };
         match (received, &socket.kind) {
-            (Received::Hello(hello), _) if socket.link.awaits_answer() => {
-                self.judge(now, token, hello, standing);
-            }
-            (Received::Welcome(welcome), Kind::Dialed { purpose, .. }) => {
-                let purpose = *purpose;
-                self.welcomed(now, token, purpose, welcome);
-            }
-            (Received::Pong(pong), Kind::Dialed { purpose, .. }) => {
-                // On the other lane, a ping waits behind the pieces of a snapshot.
-                if let Purpose::Lane(node, Lane::Raft) = purpose
-                    && let Some((peer, ns)) =
-                        self.peers.get_mut(node).zip(socket.link.round_trip_ns())
-                {
-                    peer.round_trips.record(ns);
-                }
-                self.refreshed(now, token, pong);
-            }
-            (Received::Cluster(cluster), Kind::Accepted { .. }) => {
-                self.sender_belongs(now, token, cluster);
-            }
-            (Received::Begin(cluster, members), Kind::Accepted { from: Some(from), .. }) => {
-                let from = from.replica;
-                if self.sender_belongs(now, token, cluster) {
-                    self.happened.push(Happened::Event(Event::Begin { from, cluster, members }));
-                }
-            }
-            (Received::Message(term, body), Kind::Accepted { from: Some(from), .. }) => {
-                self.counts.received += 1;
-                let message = Message { from: from.replica, to: self.me.replica, term, body };
-                let cluster = from.cluster_uid;
-                let after = socket.drained_at;
-                self.happened.push(Happened::Event(Event::Peer { message, cluster, after }));
-            }
+            (Received::Frame(frame), _) => self.on_frame(now, token, frame, standing),
             (Received::Part, Kind::Accepted { from: Some(from), .. })
                 if from.lane == Lane::Raft =>
             {
@@ -588,7 +544,11 @@ impl Peers {
             {
                 self.reports.insert((from.replica.node, frame.is_request()), frame);
             }
-            (Received::Survey(survey), _) => self.happened.push(Happened::Survey { token, survey }),
+            (Received::Survey(survey), _) => {
+                if !self.refuse_application(now, token, None, standing) {
+                    self.happened.push(Happened::Survey { token, survey });
+                }
+            }
             (
                 Received::SurveyReply(reply),
                 Kind::Dialed { purpose: Purpose::Introduction(id), .. },
@@ -597,14 +557,57 @@ impl Peers {
             }
             (Received::Notice(notice), _) => self.take_notice(token, notice),
             (Received::Pulse(pulse), _) => self.take_pulse(token, pulse),
-            (Received::Part | Received::Report(_), _) => {}
+            (Received::Part | Received::Report(_) | Received::SurveyReply(_), _) => {}
+        }
+    }
+
+    fn on_frame(&mut self, now: Nanos, token: usize, frame: PeerFrame, standing: &dyn Standing) {
+        if let PeerFrame::Hello(hello) = &frame
+            && self.refuse_application(now, token, Some(hello), standing)
+        {
+            return;
+        }
+        let Some(socket) = self.sockets.get(&token) else { return };
+        match (frame, &socket.kind) {
+            (PeerFrame::Hello(hello), _) if socket.link.awaits_answer() => {
+                self.judge(now, token, hello, standing);
+            }
+            (PeerFrame::Welcome(welcome), Kind::Dialed { purpose, .. }) => {
+                self.welcomed(now, token, *purpose, welcome);
+            }
+            (PeerFrame::Pong(pong), Kind::Dialed { purpose, .. }) => {
+                // On the other lane, a ping waits behind the pieces of a snapshot.
+                if let Purpose::Lane(node, Lane::Raft) = purpose
+                    && let Some((peer, ns)) =
+                        self.peers.get_mut(node).zip(socket.link.round_trip_ns())
+                {
+                    peer.round_trips.record(ns);
+                }
+                self.refreshed(now, token, pong);
+            }
+            (PeerFrame::Cluster(cluster), Kind::Accepted { .. }) => {
+                self.sender_belongs(now, token, cluster);
+            }
+            (PeerFrame::Begin(cluster, members), Kind::Accepted { from: Some(from), .. }) => {
+                let from = from.replica;
+                if self.sender_belongs(now, token, cluster) {
+                    self.happened.push(Happened::Event(Event::Begin { from, cluster, members }));
+                }
+            }
+            (PeerFrame::Raft(term, body), Kind::Accepted { from: Some(from), .. }) => {
+                self.counts.received += 1;
+                let message = Message { from: from.replica, to: self.me.replica, term, body };
+                let cluster = from.cluster_uid;
+                let after = socket.drained_at;
+                self.happened.push(Happened::Event(Event::Peer { message, cluster, after }));
+            }
             // The link takes each of these only after the handshake that decides it.
             _ => log::debug!("peers: dropped an unexpected message connection={token}"),
         }
     }
 
     /// The dialing side has failed to prove that it is a node.
-    fn turned_away(&mut self, now: Nanos, token: usize, why: &io::Error) {
+    fn log_failed_tls(&mut self, now: Nanos, token: usize, why: &io::Error) {
         if let Some(Kind::Accepted { address, .. }) = self.sockets.get(&token).map(|s| &s.kind) {
             self.counts.refused += 1;
             let from = address.ip();
@@ -681,26 +684,27 @@ impl Peers {
         link: PeerLink,
         kind: Kind,
     ) -> io::Result<usize> {
+        let after = |token| if token + 1 < END { token + 1 } else { FIRST };
         while self.sockets.contains_key(&self.next_token) {
-            self.next_token = if self.next_token + 1 < END { self.next_token + 1 } else { FIRST };
+            self.next_token = after(self.next_token);
         }
         let token = self.next_token;
-        self.next_token = if token + 1 < END { token + 1 } else { FIRST };
+        self.next_token = after(token);
         stream.register(token)?;
-        let readable = matches!(kind, Kind::Accepted { .. });
+        let is_accepted = matches!(kind, Kind::Accepted { .. });
         let socket = Socket {
             stream,
             link,
             kind,
-            readable,
+            readable: false,
             short_reads: ShortReads::default(),
-            queued: readable,
+            queued: false,
             dirty: false,
             drained_at: now,
         };
         self.sockets.insert(token, socket);
-        if readable {
-            self.ready.push_back(token);
+        if is_accepted {
+            self.mark_readable(token);
         }
         Ok(token)
     }
@@ -775,16 +779,26 @@ impl Peers {
 
     /// Sends the initial members to a blank replica.
     pub fn begin(&mut self, now: Nanos, to: ReplicaId, cluster: ClusterUid, members: Membership) {
-        let slot = self.peers.get_mut(&to.node).map(|peer| peer.slot_mut(Lane::Raft));
-        match slot.filter(|slot| slot.replica == Some(to)).map(|slot| slot.dial) {
-            Some(Dial::Open(token)) => {
-                let weight = beachdb_base::limits::MAX_MEMBERSHIP_BYTES;
-                let frame = PeerFrame::Begin(cluster, members);
-                self.send_frame(now, token, Class::Urgent, weight, &frame);
-            }
-            _ => log::debug!(
+        let Some(token) = self.link_to(to) else {
+            return log::debug!(
                 "peers: cannot send the initial members yet, there is no connection to={to}"
-            ),
+            );
+        };
+        let weight = beachdb_base::limits::MAX_MEMBERSHIP_BYTES;
+        self.send_frame(now, token, Class::Urgent, weight, &PeerFrame::Begin(cluster, members));
+    }
+
+    /// The token of the lane `raft` to this exact replica, if that link is up.
+    fn link_to(&self, to: ReplicaId) -> Option<usize> {
+        let slot = self.peers.get(&to.node)?.slot(Lane::Raft);
+        slot.dial.token().filter(|_| slot.replica == Some(to))
+    }
+
+    /// Lets `queue` add frames to a link, which the next flush sends.
+    fn queue_on(&mut self, token: usize, queue: impl FnOnce(&mut PeerLink)) {
+        if let Some(socket) = self.sockets.get_mut(&token) {
+            queue(&mut socket.link);
+            self.mark_dirty(token);
         }
     }
 
@@ -808,7 +822,7 @@ impl Peers {
             Err(why) => {
                 slot.dropped += 1;
                 self.counts.dropped_full += 1;
-                if why == NotTaken::TooLarge {
+                if why == SendError::TooLarge {
                     let opcode = frame.opcode();
                     log_once!(
                         warn,

@@ -54,7 +54,7 @@ impl Names {
         (now.since(found_at) < FRESH_NS).then_some(addresses)
     }
 
-    /// Keeps a result for the next attempt. The oldest one makes room.
+    /// Keeps a result for the next attempt. At the limit, the oldest one is dropped.
     fn keep_result(&mut self, now: Nanos, name: String, addresses: VecDeque<SocketAddr>) {
         if self.results.len() >= MAX_RESULTS {
             let oldest = self.results.values().map(|(_, found_at)| *found_at).min();
@@ -205,7 +205,7 @@ mod tests {
         for at in 0..=MAX_RESULTS as u64 {
             names.keep_result(Nanos(at), format!("n{at}:1"), found.clone());
         }
-        assert_eq!(names.take_result(Nanos(999), "n0:1"), None, "the oldest one has made room");
+        assert_eq!(names.take_result(Nanos(999), "n0:1"), None, "the oldest one was dropped");
         assert_eq!(names.take_result(Nanos(FRESH_NS), "n1:1"), Some(found));
         assert_eq!(names.take_result(Nanos(FRESH_NS), "n1:1"), None);
         assert_eq!(names.take_result(Nanos(FRESH_NS + 2), "n2:1"), None);

@@ -1,21 +1,14 @@
 //! Carries the notices of removal. A replaced member gets its notice on the link that it dialed.
 
-use super::dial_state::Dial;
 use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
 use beachdb_proto::Notice;
-use beachdb_proto::peer::Lane;
 
 impl Peers {
     /// Queues a notice if a link to this exact replica is up.
     pub fn send_notice(&mut self, to: ReplicaId, notice: &Notice) {
-        let Some(slot) = self.peers.get(&to.node).map(|peer| peer.slot(Lane::Raft)) else { return };
-        if let Dial::Open(token) = slot.dial
-            && slot.replica == Some(to)
-            && let Some(socket) = self.sockets.get_mut(&token)
-        {
-            socket.link.send_notice(notice);
-            self.mark_dirty(token);
+        if let Some(token) = self.link_to(to) {
+            self.queue_on(token, |link| link.send_notice(notice));
         }
     }
 

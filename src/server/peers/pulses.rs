@@ -20,17 +20,14 @@ impl Peers {
         let routes: Vec<usize> = self.sockets.keys().copied().filter(is_route).collect();
 
         for token in routes {
-            if let Some(socket) = self.sockets.get_mut(&token) {
-                socket.link.send_pulse(&pulse);
-                self.mark_dirty(token);
-            }
+            self.queue_on(token, |link| link.send_pulse(&pulse));
         }
     }
 
     /// Measures the link to a member, if it is up. Call it once for each pulse.
     pub fn measure(&mut self, to: ReplicaId) -> Option<TcpQuality> {
         let peer = self.peers.get_mut(&to.node)?;
-        let Dial::Open(token) = peer.slot(Lane::Raft).dial else { return None };
+        let token = peer.slot(Lane::Raft).dial.token()?;
         let socket = self.sockets.get(&token).filter(|socket| socket.link.is_up())?;
         peer.tcp_meter.measure(token, socket.stream.socket())
     }

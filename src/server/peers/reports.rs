@@ -1,7 +1,6 @@
 //! Sends and receives the frames that the page needs.
 
 use super::Peers;
-use super::dial_state::Dial;
 use beachdb_base::NodeId;
 use beachdb_proto::peer::{Lane, ReportFrame};
 
@@ -23,18 +22,12 @@ impl Peers {
 
     /// Queues a frame, unless the link is down or full.
     pub fn send_report(&mut self, to: NodeId, frame: &ReportFrame) {
-        let Some(token) = self.report_link(to) else { return };
-        if let Some(socket) = self.sockets.get_mut(&token) {
-            socket.link.send_report(frame);
-            self.mark_dirty(token);
+        if let Some(token) = self.report_link(to) {
+            self.queue_on(token, |link| link.send_report(frame));
         }
     }
 
     fn report_link(&self, node: NodeId) -> Option<usize> {
-        let slot = self.peers.get(&node)?.slot(Lane::Raft);
-        match slot.dial {
-            Dial::Open(token) if slot.replica.is_some() && slot.facts.is_some() => Some(token),
-            _ => None,
-        }
+        self.link_to(self.peers.get(&node)?.slot(Lane::Raft).facts.as_ref()?.replica)
     }
 }

@@ -26,10 +26,7 @@ impl Peers {
 
     fn link_status(&self, now: Nanos, node: NodeId, peer: &Peer, lane: Lane) -> LinkStatus {
         let slot = peer.slot(lane);
-        let socket = match slot.dial {
-            Dial::Open(token) => self.sockets.get(&token),
-            _ => None,
-        };
+        let socket = slot.dial.token().and_then(|token| self.sockets.get(&token));
         let state = match (slot.dial, socket) {
             (Dial::Open(_), Some(socket)) if slot.replica.is_some() && socket.link.is_up() => "up",
             (Dial::Open(_), Some(socket)) => match socket.kind {

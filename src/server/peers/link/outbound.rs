@@ -38,7 +38,7 @@ pub enum Class {
 
 /// Why a frame was not taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NotTaken {
+pub enum SendError {
     /// Too many bytes wait already.
     Full,
     /// It is longer than a frame may be.
@@ -74,13 +74,13 @@ impl Outbound {
         class: Class,
         weight: usize,
         encode: impl FnOnce(&mut Vec<u8>) -> bool,
-    ) -> Result<(), NotTaken> {
+    ) -> Result<(), SendError> {
         let most = match class {
             Class::Urgent => PEER_OUTPUT_BYTES + PEER_URGENT_BYTES,
             Class::Normal => PEER_OUTPUT_BYTES,
         };
         if self.len > 0 && self.len + weight > most {
-            return Err(NotTaken::Full);
+            return Err(SendError::Full);
         }
         let queue = match class {
             Class::Urgent => &mut self.urgent,
@@ -99,7 +99,7 @@ impl Outbound {
         if chunk.is_empty() {
             queue.pop_back();
         }
-        if fitted { Ok(()) } else { Err(NotTaken::TooLarge) }
+        if fitted { Ok(()) } else { Err(SendError::TooLarge) }
     }
 
     /// Writes as much as `to` takes, and returns the number of bytes. If bytes are left, `to` would
@@ -166,20 +166,20 @@ impl Outbound {
 mod tests {
     use super::*;
 
-    /// Takes `room` bytes, then would block.
+    /// Takes `capacity` bytes, then would block.
     struct Narrow {
-        room: usize,
+        capacity: usize,
         got: Vec<u8>,
     }
 
     impl Write for Narrow {
         fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-            if self.room == 0 {
+            if self.capacity == 0 {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            let n = data.len().min(self.room);
+            let n = data.len().min(self.capacity);
             self.got.extend_from_slice(&data[..n]);
-            self.room -= n;
+            self.capacity -= n;
             Ok(n)
         }
         fn flush(&mut self) -> io::Result<()> {
@@ -187,7 +187,7 @@ mod tests {
         }
     }
 
-    fn put(out: &mut Outbound, class: Class, byte: u8, len: usize) -> Result<(), NotTaken> {
+    fn put(out: &mut Outbound, class: Class, byte: u8, len: usize) -> Result<(), SendError> {
         out.push(class, len, |bytes| {
             bytes.extend(std::iter::repeat_n(byte, len));
             true
@@ -200,10 +200,10 @@ mod tests {
         for byte in *b"abc" {
             put(&mut out, Class::Normal, byte, CHUNK_BYTES).unwrap();
         }
-        let mut to = Narrow { room: 10, got: Vec::new() };
+        let mut to = Narrow { capacity: 10, got: Vec::new() };
         assert_eq!(out.write_to(&mut to).unwrap(), 10);
         put(&mut out, Class::Urgent, b'!', 5).unwrap();
-        to.room = usize::MAX;
+        to.capacity = usize::MAX;
         out.write_to(&mut to).unwrap();
         assert!(out.is_empty());
         let mut runs = to.got.clone();
@@ -214,9 +214,9 @@ mod tests {
 
     #[test]
     fn every_byte_leaves_once_however_narrow_the_socket() {
-        for room in [1, 7, 1_000, 65_537] {
+        for capacity in [1, 7, 1_000, 65_537] {
             let mut out = Outbound::default();
-            let mut to = Narrow { room: 0, got: Vec::new() };
+            let mut to = Narrow { capacity: 0, got: Vec::new() };
             let mut expected = [0_usize; 256];
             for n in 0..200_usize {
                 let class = if n % 3 == 0 { Class::Urgent } else { Class::Normal };
@@ -224,20 +224,20 @@ mod tests {
                 let len = (n * 37) % 3_000 + 1;
                 put(&mut out, class, byte, len).unwrap();
                 expected[byte as usize] += len;
-                to.room = room;
+                to.capacity = capacity;
                 out.write_to(&mut to).unwrap();
             }
-            to.room = usize::MAX;
+            to.capacity = usize::MAX;
             out.write_to(&mut to).unwrap();
             assert!(out.is_empty());
             let mut found = [0_usize; 256];
             to.got.iter().for_each(|byte| found[*byte as usize] += 1);
-            assert_eq!(found, expected, "room {room}");
+            assert_eq!(found, expected, "capacity {capacity}");
         }
     }
 
     #[test]
-    fn a_peer_that_reads_nothing_is_bounded_and_urgent_frames_have_room_of_their_own() {
+    fn a_peer_that_reads_nothing_is_bounded_and_urgent_frames_have_their_own_limit() {
         let mut out = Outbound::default();
         let mut taken = 0;
         while put(&mut out, Class::Normal, 1, 1 << 20).is_ok() {
@@ -249,7 +249,7 @@ mod tests {
         assert!(out.len() <= PEER_OUTPUT_BYTES + PEER_URGENT_BYTES);
         let mut alone = Outbound::default();
         put(&mut alone, Class::Normal, 1, PEER_OUTPUT_BYTES + 1).unwrap();
-        assert_eq!(put(&mut alone, Class::Normal, 1, 1), Err(NotTaken::Full));
+        assert_eq!(put(&mut alone, Class::Normal, 1, 1), Err(SendError::Full));
     }
 
     #[test]
@@ -259,7 +259,7 @@ mod tests {
             bytes.extend_from_slice(b"half");
             false
         });
-        assert_eq!((refused, out.len()), (Err(NotTaken::TooLarge), 0));
+        assert_eq!((refused, out.len()), (Err(SendError::TooLarge), 0));
         put(&mut out, Class::Normal, 7, 3).unwrap();
         let mut got = Vec::new();
         out.write_to(&mut got).unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
 use beachdb_base::raft_message::{Append, Body, Entry};
-use beachdb_base::{LogIndex, NodeId, ReplicaId};
+use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, Term};
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION};
 use bytes::Bytes;
 
@@ -70,11 +70,11 @@ fn linked(now: Nanos) -> (PeerLink, PeerLink) {
     let mut dialed = PeerLink::dialed(now, hello());
     let mut accepted = PeerLink::accepted(now);
     let heard = carry(now, &mut dialed, &mut accepted).unwrap();
-    assert_eq!(heard, [Received::Hello(hello())]);
+    assert_eq!(heard, [Received::Frame(PeerFrame::Hello(hello()))]);
     assert!(accepted.awaits_answer());
     accepted.welcome(now, welcome());
     let heard = carry(now, &mut accepted, &mut dialed).unwrap();
-    assert_eq!(heard, [Received::Welcome(welcome())]);
+    assert_eq!(heard, [Received::Frame(PeerFrame::Welcome(welcome()))]);
     assert!(dialed.is_up() && accepted.is_up());
     (dialed, accepted)
 }
@@ -103,7 +103,9 @@ fn messages_cross_after_the_handshake_and_in_any_pieces() {
     let lengths: Vec<usize> = heard
         .iter()
         .map(|heard| match heard {
-            Received::Message(_, Body::Append(Append { entries, .. })) => entries[0].payload.len(),
+            Received::Frame(PeerFrame::Raft(_, Body::Append(Append { entries, .. }))) => {
+                entries[0].payload.len()
+            }
             other => panic!("{other:?}"),
         })
         .collect();
@@ -117,7 +119,8 @@ fn a_small_entry_that_is_kept_keeps_nothing_of_what_came_around_it() {
     let (mut dialed, mut accepted) = linked(at(0));
     dialed.send(at(1), Class::Normal, 100, &append(100)).unwrap();
     let heard = carry(at(1), &mut dialed, &mut accepted).unwrap();
-    let [Received::Message(_, Body::Append(Append { entries, .. }))] = &heard[..] else {
+    let [Received::Frame(PeerFrame::Raft(_, Body::Append(Append { entries, .. })))] = &heard[..]
+    else {
         panic!("{heard:?}")
     };
     assert!(entries[0].payload.is_unique());
@@ -129,7 +132,10 @@ fn a_large_frame_leaves_no_memory_with_the_link() {
     let (mut dialed, mut accepted) = linked(at(0));
     dialed.send(at(1), Class::Normal, 3 << 20, &append(3 << 20)).unwrap();
     let heard = carry(at(1), &mut dialed, &mut accepted).unwrap();
-    let [Received::Message(_, Body::Append(Append { entries, .. }))] = &heard[..] else { panic!() };
+    let [Received::Frame(PeerFrame::Raft(_, Body::Append(Append { entries, .. })))] = &heard[..]
+    else {
+        panic!()
+    };
     assert!(entries[0].payload.is_unique());
 }
 
@@ -162,7 +168,7 @@ fn what_does_not_belong_there_ends_the_link_with_a_reason() {
     both.extend(&bytes);
     let mut accepted = PeerLink::accepted(at(0));
     accepted.receive(at(0), &both, &mut heard).unwrap_err();
-    assert_eq!(heard, [Received::Hello(hello())]);
+    assert_eq!(heard, [Received::Frame(PeerFrame::Hello(hello()))]);
     assert!(!accepted.awaits_answer(), "it has ended, whatever there is to say to HELLO");
     // A second HELLO.
     let (_, mut accepted) = linked(at(0));
@@ -301,15 +307,15 @@ fn a_handshake_that_does_not_come_is_given_up() {
     }
 }
 
-/// Takes `room` bytes, then would block.
+/// Takes `capacity` bytes, then would block.
 struct Narrow {
-    room: usize,
+    capacity: usize,
 }
 
 impl Write for Narrow {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let n = data.len().min(self.room);
-        self.room -= n;
+        let n = data.len().min(self.capacity);
+        self.capacity -= n;
         if n == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(n) }
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -328,7 +334,7 @@ fn a_peer_that_reads_slowly_lives_and_is_called_slow_and_what_does_not_fit_is_dr
     // It takes a little every second, and no PONG comes.
     for second in 1..20 {
         dialed.tick(at(1_000 * second)).unwrap();
-        dialed.write_to(at(1_000 * second), &mut Narrow { room: 1_000 }).unwrap();
+        dialed.write_to(at(1_000 * second), &mut Narrow { capacity: 1_000 }).unwrap();
         assert!(dialed.is_slow(at(1_000 * second)));
     }
     // Then nothing at all.
@@ -349,7 +355,10 @@ fn a_part_of_a_large_frame_is_told_before_the_frame_is_complete() {
     accepted.receive(at(105), &bytes[1_000..2_000], &mut heard).unwrap();
     assert_eq!(heard, [Received::Part], "once in a while");
     accepted.receive(at(200), &bytes[2_000..], &mut heard).unwrap();
-    assert!(matches!(heard[..], [Received::Part, Received::Message(..)]), "it has said something");
+    assert!(
+        matches!(heard[..], [Received::Part, Received::Frame(PeerFrame::Raft(..))]),
+        "it has said something"
+    );
 }
 
 #[test]

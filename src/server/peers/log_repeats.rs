@@ -11,11 +11,11 @@ const MAX_LINES: usize = 64;
 
 /// The recent lines, each with its time and its number of suppressed repeats.
 #[derive(Debug, Default)]
-pub struct Quiet {
+pub struct LogRepeats {
     logged: BTreeMap<String, (Nanos, u64)>,
 }
 
-impl Quiet {
+impl LogRepeats {
     /// Returns the text to log for `line`: the line itself, the line with a count, or nothing.
     pub fn filter(&mut self, now: Nanos, line: &str) -> Option<String> {
         if let Some((at, held_back)) = self.logged.get_mut(line) {
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_line_is_said_once_a_minute_with_how_often_it_was_held_back() {
-        let mut quiet = Quiet::default();
+        let mut quiet = LogRepeats::default();
         let at = |s: u64| Nanos(s * 1_000_000_000);
         assert_eq!(quiet.filter(at(0), "a").as_deref(), Some("a"));
         for s in 1..60 {
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_peer_with_many_lines_takes_no_memory() {
-        let mut quiet = Quiet::default();
+        let mut quiet = LogRepeats::default();
         for n in 0..10_000 {
             quiet.filter(Nanos(n), &n.to_string());
         }

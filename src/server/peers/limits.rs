@@ -7,7 +7,7 @@
 //! - All peers together share `MAX_PEER_CONNECTIONS` and `MAX_PEER_INPUT_BYTES`. Only these limits
 //!   apply to members, and to any node while this one waits for its members.
 //!
-//! Invariant: a member always finds a place: the oldest connection of a node that is not a member
+//! Invariant: a member is always admitted: the oldest connection of a node that is not a member
 //! is closed for it.
 //!
 //! Membership is looked up when it matters, not remembered from the handshake: the node may have
@@ -58,9 +58,8 @@ impl Socket {
 }
 
 impl Peers {
-    /// Makes room for a connection without a HELLO. If necessary, closes the oldest such
-    /// connection.
-    pub(super) fn make_place_to_greet(&mut self, now: Nanos) {
+    /// Closes the oldest connection without a HELLO, if a new one would exceed the limit.
+    pub(super) fn evict_unidentified(&mut self, now: Nanos) {
         let accepted = |socket: &&Socket| matches!(socket.kind, Kind::Accepted { .. });
         if self.sockets.values().filter(accepted).count() < MAX_PEER_CONNECTIONS + MAX_GREETED {
             return;
@@ -80,7 +79,7 @@ impl Peers {
 
     /// Checks that this replica is within the limits. For a member, another connection is closed if
     /// necessary.
-    pub(super) fn find_place(
+    pub(super) fn check_connections(
         &mut self,
         now: Nanos,
         replica: &ReplicaId,
