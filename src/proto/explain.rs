@@ -101,9 +101,8 @@ impl<'a> Rows<'a> {
                 self.at += n;
                 continue;
             }
-            let mut shown = Vec::with_capacity(4 * n);
-            text::escape_into(&mut shown, &self.bytes[self.at..self.at + n]);
-            self.row(n, format_args!("{name} \"{}\"", String::from_utf8_lossy(&shown)));
+            let shown = text::escaped(&self.bytes[self.at..self.at + n]);
+            self.row(n, format_args!("{name} \"{shown}\""));
         }
     }
 

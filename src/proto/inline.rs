@@ -42,12 +42,10 @@
 mod help;
 pub(crate) mod hint;
 mod lease;
-mod options;
 mod txn;
 mod watch;
 
 pub use help::{Topic, text as help_text, topic};
-pub use options::add_hint;
 pub use txn::render_result;
 pub use watch::deletes_one_key;
 
@@ -235,7 +233,7 @@ pub fn parse(line: &[u8]) -> Result<InlineCommand, InlineError> {
     let Some((command, args)) = tokens.split_first() else {
         return Ok(InlineCommand::Empty);
     };
-    parse_command(command, args).map_err(|error| match (error, options::among(args)) {
+    parse_command(command, args).map_err(|error| match (error, hint::option_among(args)) {
         (InlineError::Usage { usage, .. }, Some(option)) => InlineError::Option { usage, option },
         (error, _) => error,
     })
@@ -266,7 +264,7 @@ fn parse_command(command: &Token, args: &[Token]) -> Result<InlineCommand, Inlin
         b"HEX" => return parse_hex(args),
         b"QUIT" | b"EXIT" => return Ok(InlineCommand::Quit),
         _ => {
-            let shown = &command.bytes[..command.bytes.len().min(32)];
+            let shown = command.excerpt();
             let meant = help::meant(&String::from_utf8_lossy(shown));
             return Err(InlineError::UnknownCommand { word: text::quote(shown), meant });
         }
@@ -276,7 +274,7 @@ fn parse_command(command: &Token, args: &[Token]) -> Result<InlineCommand, Inlin
 
 fn parse_help(args: &[Token]) -> Result<InlineCommand, InlineError> {
     let Some(word) = args.first() else { return Ok(InlineCommand::Help(None)) };
-    let name = String::from_utf8_lossy(&word.bytes[..word.bytes.len().min(32)]);
+    let name = String::from_utf8_lossy(word.excerpt());
     match topic(&name) {
         Some(topic) => Ok(InlineCommand::Help(Some(topic))),
         None => {
@@ -332,7 +330,9 @@ fn parse_put(args: &[Token]) -> Result<InlineRequest, InlineError> {
     }
     let mut batch = WriteBatch::new();
     batch.put(&key.bytes, &value.bytes)?;
-    add_condition(&mut batch, key, condition, USAGE)?;
+    if let Some(expect) = parse_condition(condition, USAGE)? {
+        batch.require(&key.bytes, expect)?;
+    }
     user_write(Opcode::Put, batch)
 }
 
@@ -343,32 +343,21 @@ fn parse_del(args: &[Token]) -> Result<InlineRequest, InlineError> {
     };
     let mut batch = WriteBatch::new();
     batch.delete(&key.bytes)?;
-    add_condition(&mut batch, key, condition, USAGE)?;
+    if let Some(expect) = parse_condition(condition, USAGE)? {
+        batch.require(&key.bytes, expect)?;
+    }
     user_write(Opcode::Delete, batch)
 }
 
 /// Parses the optional condition that follows a write.
-fn add_condition(
-    batch: &mut WriteBatch,
-    key: &Token,
-    words: &[Token],
-    usage: &'static str,
-) -> Result<(), InlineError> {
-    match parse_condition(words, usage)? {
-        Some(expect) => Ok(batch.require(&key.bytes, expect)?),
-        None => Ok(()),
-    }
-}
-
 fn parse_condition(words: &[Token], usage: &'static str) -> Result<Option<Expect>, InlineError> {
     let expect = match words {
         [] => return Ok(None),
         [word] if word.is_keyword("IFABSENT") => Expect::Absent,
         [word] if word.is_keyword("IFEXISTS") => Expect::Exists,
-        [word, n] if word.is_keyword("IFSEQ") => {
-            let seq = std::str::from_utf8(&n.bytes).ok().and_then(|n| n.parse::<u64>().ok());
-            Expect::Seq(SequenceNumber(seq.ok_or(InlineError::Usage { usage, many: false })?))
-        }
+        [word, n] if word.is_keyword("IFSEQ") => Expect::Seq(SequenceNumber(
+            n.number().ok_or(InlineError::Usage { usage, many: false })?,
+        )),
         _ => return Err(InlineError::Usage { usage, many: true }),
     };
     Ok(Some(expect))
@@ -402,13 +391,10 @@ fn parse_scan(args: &[Token]) -> Result<InlineRequest, InlineError> {
         _ => (args, false),
     };
     let (range, limit) = match args {
-        [range @ .., word, n] if word.is_keyword("LIMIT") => {
-            let n = std::str::from_utf8(&n.bytes).ok().and_then(|n| n.parse::<u32>().ok());
-            match n {
-                Some(n) if (1..=MAX_SCAN_ENTRIES as u32).contains(&n) => (range, n),
-                _ => return Err(InlineError::BadLimit),
-            }
-        }
+        [range @ .., word, n] if word.is_keyword("LIMIT") => match n.number() {
+            Some(n) if (1..=MAX_SCAN_ENTRIES as u32).contains(&n) => (range, n),
+            _ => return Err(InlineError::BadLimit),
+        },
         _ => (args, DEFAULT_SCAN_LIMIT),
     };
     // Or before LIMIT.
@@ -519,11 +505,7 @@ pub fn render_into(out: &mut Vec<u8>, response: &Response) {
 fn render_line(out: &mut Vec<u8>, response: &Response) {
     match response {
         Response::Pong => out.extend_from_slice(b"PONG"),
-        Response::Value { seq, value, .. } => {
-            out.extend_from_slice(b"VALUE ");
-            text::quote_into(out, value);
-            out.extend_from_slice(format!(" seq={seq}").as_bytes());
-        }
+        Response::Value { seq, value, .. } => render_value(out, *seq, value),
         Response::NotFound { .. } => out.extend_from_slice(b"NOT_FOUND"),
         Response::Written { index, last_seq, .. } => {
             out.extend_from_slice(format!("OK seq={last_seq} index={index}").as_bytes());
@@ -535,13 +517,10 @@ fn render_line(out: &mut Vec<u8>, response: &Response) {
         Response::Values(reply) => {
             for found in &reply.values {
                 match found {
-                    Some((seq, value)) => {
-                        out.extend_from_slice(b"VALUE ");
-                        text::quote_into(out, value);
-                        out.extend_from_slice(format!(" seq={seq}\n").as_bytes());
-                    }
-                    None => out.extend_from_slice(b"NOT_FOUND\n"),
+                    Some((seq, value)) => render_value(out, *seq, value),
+                    None => out.extend_from_slice(b"NOT_FOUND"),
                 }
+                out.push(b'\n');
             }
             let count = reply.values.len();
             let at = reply.at;
@@ -581,6 +560,12 @@ fn render_line(out: &mut Vec<u8>, response: &Response) {
     }
 }
 
+fn render_value(out: &mut Vec<u8>, seq: SequenceNumber, value: &[u8]) {
+    out.extend_from_slice(b"VALUE ");
+    text::quote_into(out, value);
+    out.extend_from_slice(format!(" seq={seq}").as_bytes());
+}
+
 fn render_scan(out: &mut Vec<u8>, scan: &ScanReply) {
     for entry in &scan.entries {
         out.extend_from_slice(b"ENTRY ");
@@ -602,16 +587,11 @@ fn render_scan(out: &mut Vec<u8>, scan: &ScanReply) {
 /// A field of `END` with a bound for the next SCAN. Quotes keep it from becoming a prefix or a
 /// keyword there.
 fn bound_field(name: &str, key: &[u8]) -> Vec<u8> {
-    let mut out = format!(" {name}=").into_bytes();
     let word = Token { bytes: key.to_vec(), quoted: false };
     if word.prefix_range().is_some() || word.is_keyword("LIMIT") || word.is_keyword("REVERSE") {
-        out.push(b'"');
-        text::escape_into(&mut out, key);
-        out.push(b'"');
-    } else {
-        text::quote_into(&mut out, key);
+        return format!(" {name}=\"{}\"", text::escaped(key)).into();
     }
-    out
+    format!(" {name}={}", text::quote(key)).into()
 }
 
 fn render_error(out: &mut Vec<u8>, error: &ErrorReply) {

@@ -11,9 +11,11 @@
 //! `beachctl` reads may have words in single quotes, too.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 
 pub mod txn;
+
+/// The bytes that separate tokens.
+const BLANKS: &[u8] = b" \t";
 
 /// Why text is not tokens.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -70,6 +72,16 @@ impl Token {
         !self.quoted && self.bytes.eq_ignore_ascii_case(word.as_bytes())
     }
 
+    /// Its value as a decimal number.
+    pub(crate) fn number<N: std::str::FromStr>(&self) -> Option<N> {
+        std::str::from_utf8(&self.bytes).ok()?.parse().ok()
+    }
+
+    /// Its first bytes, which are enough for an error message.
+    pub(crate) fn excerpt(&self) -> &[u8] {
+        &self.bytes[..self.bytes.len().min(32)]
+    }
+
     /// The start and the end of the range `prefix*`, if it has that form, without quotes. An empty
     /// end is after the last key.
     #[must_use]
@@ -83,34 +95,20 @@ impl Token {
 pub fn tokens(line: &[u8]) -> Result<Vec<Token>, TextError> {
     let mut out = Vec::new();
     let mut at = 0;
-    while at < line.len() {
-        match line[at] {
-            b' ' | b'\t' => at += 1,
-            b'"' => {
-                let (bytes, next) = quoted(line, at)?;
-                if line.get(next).is_some_and(|b| !matches!(b, b' ' | b'\t')) {
-                    return Err(TextError::StrayQuote { offset: next });
-                }
-                out.push(Token { bytes, quoted: true });
-                at = next;
-            }
-            _ => {
-                let len = line[at..].iter().position(|b| matches!(b, b' ' | b'\t'));
-                let end = len.map_or(line.len(), |n| at + n);
-                let mut bytes = Vec::with_capacity(end - at);
-                while at < end {
-                    match line[at] {
-                        b'"' => return Err(TextError::StrayQuote { offset: at }),
-                        b'\\' => at = escape(&line[..end], at, &mut bytes)?,
-                        b => {
-                            bytes.push(b);
-                            at += 1;
-                        }
-                    }
-                }
-                out.push(Token { bytes, quoted: false });
-            }
+    while let Some(first) = line.get(at) {
+        if BLANKS.contains(first) {
+            at += 1;
+            continue;
         }
+
+        let quoted = *first == b'"';
+        let (bytes, end) =
+            if quoted { in_quotes(line, at)? } else { unescape_until(line, at, b" \t\"")? };
+        if line.get(end).is_some_and(|next| !BLANKS.contains(next)) {
+            return Err(TextError::StrayQuote { offset: end });
+        }
+        out.push(Token { bytes, quoted });
+        at = end;
     }
     Ok(out)
 }
@@ -132,19 +130,29 @@ pub fn word_end(line: &[u8], start: usize, ends: &[u8]) -> usize {
     line.len()
 }
 
-fn quoted(line: &[u8], open: usize) -> Result<(Vec<u8>, usize), TextError> {
+/// The bytes in the quotes that begin at `open`, and the offset after the closing one.
+fn in_quotes(line: &[u8], open: usize) -> Result<(Vec<u8>, usize), TextError> {
+    let (bytes, close) = unescape_until(line, open + 1, b"\"")?;
+    if close == line.len() {
+        return Err(TextError::OpenQuote { offset: open });
+    }
+    Ok((bytes, close + 1))
+}
+
+/// Resolves the escapes from `at` up to the first of `ends`, or to the end of the line. Returns the
+/// bytes, and the offset at which it has stopped.
+fn unescape_until(line: &[u8], mut at: usize, ends: &[u8]) -> Result<(Vec<u8>, usize), TextError> {
     let mut bytes = Vec::new();
-    let mut at = open + 1;
     loop {
-        match line.get(at) {
-            None => return Err(TextError::OpenQuote { offset: open }),
-            Some(b'"') => return Ok((bytes, at + 1)),
-            Some(b'\\') => at = escape(line, at, &mut bytes)?,
-            Some(&b) => {
-                bytes.push(b);
-                at += 1;
-            }
+        let rest = &line[at..];
+        let is_special = |byte: &u8| *byte == b'\\' || ends.contains(byte);
+        let plain = rest.iter().position(is_special).unwrap_or(rest.len());
+        bytes.extend_from_slice(&rest[..plain]);
+        at += plain;
+        if line.get(at) != Some(&b'\\') {
+            return Ok((bytes, at));
         }
+        at = escape(line, at, &mut bytes)?;
     }
 }
 
@@ -174,17 +182,7 @@ fn escape(line: &[u8], at: usize, out: &mut Vec<u8>) -> Result<usize, TextError>
 
 /// Resolves the escapes of one argument that is a token as a whole, spaces and quotes included.
 pub fn unescape(text: &[u8]) -> Result<Vec<u8>, TextError> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while at < text.len() {
-        if text[at] == b'\\' {
-            at = escape(text, at, &mut out)?;
-        } else {
-            out.push(text[at]);
-            at += 1;
-        }
-    }
-    Ok(out)
+    unescape_until(text, 0, b"").map(|(bytes, _)| bytes)
 }
 
 /// Appends `bytes` as a token: bare when it is plain printable ASCII, else quoted and escaped.
@@ -214,6 +212,13 @@ pub fn escape_into(out: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
+/// `bytes` with escapes and without quotes.
+pub(crate) fn escaped(bytes: &[u8]) -> String {
+    let mut out = Vec::with_capacity(bytes.len());
+    escape_into(&mut out, bytes);
+    String::from_utf8(out).expect("escapes leave ASCII")
+}
+
 /// A byte as two lower-case hex digits.
 pub(super) fn hex(byte: u8) -> [u8; 2] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
@@ -232,10 +237,7 @@ pub fn quote(bytes: &[u8]) -> String {
 /// `bytes` as lower-case hex digits.
 #[must_use]
 pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut s, b| {
-        write!(s, "{b:02x}").expect("writing to a String cannot fail");
-        s
-    })
+    bytes.iter().copied().flat_map(hex).map(char::from).collect()
 }
 
 /// Bytes from hex digits, spaces and line ends between them ignored; `None` when something else is

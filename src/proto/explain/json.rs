@@ -1,6 +1,7 @@
 //! Frames, requests, replies, and batches as JSON.
 
 use super::{Rows, read_body};
+use crate::REPLY_BIT;
 use crate::error::{ErrorCode, ErrorReply};
 use crate::frame::{
     self, CrcPolicy, Decoded, FLAG_EXPLAIN, FLAG_NO_CRC, FLAG_STALE, FrameHeader, HEADER_BYTES,
@@ -8,8 +9,8 @@ use crate::frame::{
 use crate::peer::{self, PeerFrame, PeerOpcode};
 use crate::request::Request;
 use crate::response::Response;
+use crate::text::escaped;
 use crate::text::txn::to_text;
-use crate::{REPLY_BIT, text};
 use beachdb_base::access::{AccessEntry, Secret};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::conditions::{Condition, Expect};
@@ -30,12 +31,6 @@ pub fn membership_json(membership: &Membership) -> Value {
         })
     };
     membership.members().map(member).collect()
-}
-
-pub(super) fn escaped(bytes: &[u8]) -> String {
-    let mut out = Vec::with_capacity(bytes.len());
-    text::escape_into(&mut out, bytes);
-    String::from_utf8(out).expect("escapes leave ASCII")
 }
 
 /// A batch as JSON: `{"client_id", "client_sequence", "acked_below", "conditions"?: [{"key",

@@ -1,10 +1,11 @@
 //! Reads a body by its layout: rows with their meaning, and JSON.
 
-use super::json::{access_text, batch_json, escaped};
+use super::json::{access_text, batch_json};
 use super::{Rows, explain_access};
 use crate::Opcode;
 use crate::layout::{self, Data, Field, Json, Kind, OTHERS, Words};
 use crate::peer::LEASE_SHIFT;
+use crate::text::escaped;
 use beachdb_base::access::{SECRET, Secret};
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef};
 use beachdb_base::limits::MAX_TXN_DEPTH;

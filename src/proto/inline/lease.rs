@@ -73,13 +73,15 @@ pub(super) fn parse_put(
 }
 
 fn parse_id(word: &Token, usage: &'static str) -> Result<LeaseId, InlineError> {
-    let id = std::str::from_utf8(&word.bytes).ok().and_then(|id| id.parse().ok());
-    id.filter(|id| *id != 0).map(LeaseId).ok_or(InlineError::Usage { usage, many: false })
+    word.number()
+        .filter(|id| *id != 0)
+        .map(LeaseId)
+        .ok_or(InlineError::Usage { usage, many: false })
 }
 
 /// A number without a unit is seconds, as in etcd and Redis.
 fn parse_ttl(word: &Token) -> Result<u64, InlineError> {
-    let text = String::from_utf8_lossy(&word.bytes[..word.bytes.len().min(32)]);
+    let text = String::from_utf8_lossy(word.excerpt());
     let ms = match text.parse::<u64>() {
         Ok(seconds) => u128::from(seconds) * 1_000,
         Err(_) => units::parse_duration(&text)

@@ -11,7 +11,7 @@
 //! END count=3 next=15           next: for FROM, to miss nothing
 //! ```
 
-use super::{InlineError, InlineRequest, options};
+use super::{InlineError, InlineRequest, hint};
 use crate::multi_get::check_key;
 use crate::text::{self, Token};
 use beachdb_base::SequenceNumber;
@@ -27,13 +27,13 @@ pub(super) fn parse(args: &[Token]) -> Result<InlineRequest, InlineError> {
     let wrong = |many| InlineError::Usage { usage, many };
     let (range, from) = match args {
         [range @ .., word, n] if word.is_keyword("FROM") => {
-            let n = std::str::from_utf8(&n.bytes).ok().and_then(|n| n.parse::<u64>().ok());
-            let n = n.filter(|n| *n <= SequenceNumber::MAX.0).ok_or_else(|| wrong(false))?;
+            let n =
+                n.number().filter(|n| *n <= SequenceNumber::MAX.0).ok_or_else(|| wrong(false))?;
             (range, SequenceNumber(n))
         }
         _ => (args, SequenceNumber::ZERO),
     };
-    if range.iter().any(|word| word.is_keyword("FROM")) || options::among(range).is_some() {
+    if range.iter().any(|word| word.is_keyword("FROM")) || hint::option_among(range).is_some() {
         return Err(wrong(false));
     }
     let (start, end) = match range {

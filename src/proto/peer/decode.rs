@@ -317,12 +317,7 @@ fn decode_append(r: &Reader<'_>) -> Result<Body, BodyError> {
         r.len_at_least(at + ENTRY_BYTES, "room for each entry")?;
         let index = LogIndex(r.u64(at));
         let term = Term(r.u64(at + 8));
-        let len = r.u32(at + 16) as usize;
-        r.zero(at + 20, 4, "reserved")?;
-        if len > MAX_BATCH_BYTES {
-            return Err(r.bad("payload length", at + 16, "at most 12582912", len as u64));
-        }
-        let (payload, next) = padded(r, at + ENTRY_BYTES, len, "room for each payload")?;
+        let (payload, next) = decode_payload(r, at + 16)?;
         entries.push(Entry { index, term, payload });
         at = next;
     }
@@ -348,12 +343,7 @@ fn decode_propose(r: &Reader<'_>) -> Result<Body, BodyError> {
     let mut at = PROPOSE_BYTES;
     for _ in 0..count {
         r.len_at_least(at + 8, "room for each batch")?;
-        let len = r.u32(at) as usize;
-        r.zero(at + 4, 4, "reserved")?;
-        if len > MAX_BATCH_BYTES {
-            return Err(r.bad("payload length", at, "at most 12582912", len as u64));
-        }
-        let (batch, next) = padded(r, at + 8, len, "room for each payload")?;
+        let (batch, next) = decode_payload(r, at)?;
         batches.push(batch);
         at = next;
     }
@@ -403,16 +393,26 @@ fn decode_propose_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
     }))
 }
 
+/// The payload after the row with its length at `at`, and where the next field begins.
+fn decode_payload(r: &Reader<'_>, at: usize) -> Result<(Bytes, usize), BodyError> {
+    let len = r.u32(at) as usize;
+    r.zero(at + 4, 4, "reserved")?;
+    if len > MAX_BATCH_BYTES {
+        return Err(r.bad("payload length", at, "at most 12582912", len as u64));
+    }
+    padded(r, at + 8, len, "room for each payload")
+}
+
 /// `len` bytes at `at` and their padding; where the next field begins.
 fn padded(
     r: &Reader<'_>,
     at: usize,
     len: usize,
-    room: &'static str,
+    expected: &'static str,
 ) -> Result<(Bytes, usize), BodyError> {
     let end = at + len;
     let next = end + padding(len);
-    r.len_at_least(next, room)?;
+    r.len_at_least(next, expected)?;
     r.zero(end, padding(len), "padding")?;
     Ok((r.body.slice(at..end), next))
 }

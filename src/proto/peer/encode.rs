@@ -141,8 +141,7 @@ fn put_message(out: &mut Vec<u8>, message: &Body) {
             out.extend_from_slice(&(batches.len() as u32).to_be_bytes());
             out.extend_from_slice(&[(*requires_login).into(), 0, 0, 0]);
             for batch in batches {
-                put_u32s(out, [batch.len() as u32, 0]);
-                put_padded(out, batch, batch.len());
+                put_payload(out, batch);
             }
         }
         Body::ProposeReply(ProposalReply {
@@ -174,24 +173,24 @@ fn put_u32s<const N: usize>(out: &mut Vec<u8>, words: [u32; N]) {
 fn put_append(out: &mut Vec<u8>, append: &Append) {
     let Append { session, round, prev, entries, commit } = append;
     put_u64s(out, [*session, *round, prev.0.0, prev.1.0, commit.0]);
-    out.extend_from_slice(&(entries.len() as u32).to_be_bytes());
-    out.extend_from_slice(&[0; 4]);
+    put_u32s(out, [entries.len() as u32, 0]);
     for Entry { index, term, payload } in entries {
         put_u64s(out, [index.0, term.0]);
-        out.extend_from_slice(&(payload.len() as u32).to_be_bytes());
-        out.extend_from_slice(&[0; 4]);
-        put_padded(out, payload, payload.len());
+        put_payload(out, payload);
     }
+}
+
+fn put_payload(out: &mut Vec<u8>, payload: &[u8]) {
+    put_u32s(out, [payload.len() as u32, 0]);
+    put_padded(out, payload, payload.len());
 }
 
 fn put_snapshot(out: &mut Vec<u8>, crc: u32, meta: Option<&SnapshotMeta>, data: &[u8]) {
     let membership = meta.map(|meta| Membership::encode(&meta.membership.1)).unwrap_or_default();
-    out.extend_from_slice(&crc.to_be_bytes());
-    out.extend_from_slice(&(membership.len() as u32).to_be_bytes());
+    put_u32s(out, [crc, membership.len() as u32]);
     if let Some(meta) = meta {
         put_u64s(out, [meta.index.0, meta.term.0, meta.membership.0.0, meta.bytes]);
-        out.extend_from_slice(&(meta.body.len() as u32).to_be_bytes());
-        out.extend_from_slice(&[0; 4]);
+        put_u32s(out, [meta.body.len() as u32, 0]);
         put_padded(out, &membership, membership.len());
         put_padded(out, &meta.body, meta.body.len());
     }

@@ -2,6 +2,7 @@
 //! `proto-spec/peer.md`.
 
 use super::decode::check_header;
+use crate::body::put_u64s;
 use crate::frame::{self, EncodeTooLarge, HEADER_BYTES, parse_header};
 use beachdb_base::{LogIndex, Membership, Term};
 
@@ -19,7 +20,7 @@ pub struct Notice {
     pub removed_at: Option<LogIndex>,
     /// The sender leads.
     pub is_from_leader: bool,
-    /// The sender's membership. A notice on the receiver's own connection has no room for it.
+    /// The sender's membership. It exceeds the frame limit of the receiver's own connection.
     pub members: Option<Membership>,
 }
 
@@ -29,7 +30,7 @@ impl Notice {
         let removed_at = self.removed_at.unwrap_or_default();
         let rows: [u64; ROWS] = [self.applied.0, removed_at.0, self.is_from_leader.into()];
         let open = frame::begin(out, OPCODE, 0, self.term.0, 0);
-        out.extend_from_slice(rows.map(u64::to_be_bytes).as_flattened());
+        put_u64s(out, rows);
         if let Some(members) = &self.members {
             out.extend(members.encode());
         }

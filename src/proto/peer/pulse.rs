@@ -1,6 +1,7 @@
 //! PULSE: a member's report on its health, and its measurement of a link.
 
 use super::decode::check_header;
+use crate::body::put_u64s;
 use crate::frame::{self, EncodeTooLarge, HEADER_BYTES, parse_header};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 
@@ -14,7 +15,7 @@ const STRAIN_ROWS: usize = 2;
 pub struct Room {
     /// The bytes of puts that it can store after its last applied entry.
     pub bytes: u64,
-    /// The size of a large put that it has recently refused because a majority lacked room; 0 if
+    /// The size of a large put that it has recently refused because a majority lacked space; 0 if
     /// there is none.
     pub wanted_bytes: u64,
 }
@@ -122,17 +123,17 @@ impl Pulse {
                 | u64::from(self.is_idle) << 3,
         ];
         let open = frame::begin(out, OPCODE, 0, 0, 0);
-        out.extend_from_slice(rows.map(u64::to_be_bytes).as_flattened());
+        put_u64s(out, rows);
         if let Some(digest) = self.digest {
-            out.extend_from_slice(digest.to_rows().map(u64::to_be_bytes).as_flattened());
+            put_u64s(out, digest.to_rows());
         }
         if let Some(Strain { delay_ns, loss_percent }) = self.strain {
-            out.extend_from_slice([delay_ns, loss_percent].map(u64::to_be_bytes).as_flattened());
+            put_u64s(out, [delay_ns, loss_percent]);
         }
         if let Some(ns) = self.strain.and(self.election_timeout_ns) {
             out.extend_from_slice(&ns.to_be_bytes());
             if let Some(Room { bytes, wanted_bytes }) = self.room {
-                out.extend_from_slice([bytes, wanted_bytes].map(u64::to_be_bytes).as_flattened());
+                put_u64s(out, [bytes, wanted_bytes]);
             }
         }
         open.finish(out)

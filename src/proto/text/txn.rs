@@ -235,7 +235,7 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
                     "" => None,
                     _ => nearest(name, STATEMENTS),
                 };
-                let shown = super::quote(&word.bytes[..word.bytes.len().min(32)]);
+                let shown = super::quote(word.excerpt());
                 let advice = meant.map_or_else(
                     || {
                         "expected if, then, put, update, del, del-each, get, scan, else, or begin; a word with ; needs quotes"
@@ -322,7 +322,7 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
                 "a statement ends with ; or with its line, and a word with ; or a space needs quotes"
             }
         };
-        let shown = super::quote(&word.bytes[..word.bytes.len().min(32)]);
+        let shown = super::quote(word.excerpt());
         Err(self.words(format!("unexpected {shown}: {advice}")))
     }
 
@@ -348,9 +348,7 @@ impl<I: Iterator<Item = Piece>> Parser<I> {
     }
 
     fn number(&mut self, usage: &str) -> Result<u64, TxnError> {
-        let word = self.word(usage)?;
-        let number = std::str::from_utf8(&word.bytes).ok().and_then(|text| text.parse().ok());
-        number.ok_or_else(|| self.words(format!("expected a number: {usage}")))
+        self.word(usage)?.number().ok_or_else(|| self.words(format!("expected a number: {usage}")))
     }
 
     fn key(&mut self, usage: &str) -> Result<Vec<u8>, TxnError> {
@@ -509,10 +507,7 @@ fn data(bytes: &[u8]) -> String {
     if !bytes.is_empty() && !is_keyword && bytes.iter().copied().all(is_plain) {
         return String::from_utf8_lossy(bytes).into_owned();
     }
-    let mut out = vec![b'"'];
-    super::escape_into(&mut out, bytes);
-    out.push(b'"');
-    String::from_utf8_lossy(&out).into_owned()
+    format!("\"{}\"", super::escaped(bytes))
 }
 
 const fn is_plain(byte: u8) -> bool {
