@@ -49,15 +49,20 @@ pub(super) fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
 /// The contents of the DER items in `bytes`, up to the first malformed one.
 fn der_items(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let (len, rest) = match bytes {
-            [_, len @ ..=0x7f, rest @ ..] | [_, 0x81, len, rest @ ..] => (usize::from(*len), rest),
-            [_, 0x82, high, low, rest @ ..] => (u16::from_be_bytes([*high, *low]).into(), rest),
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(len)?;
+        let (content, rest) = split_der(bytes)?;
         bytes = rest;
         Some(content)
     })
+}
+
+/// The content of the first DER item, and the bytes after it.
+pub(super) fn split_der(der: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (&[_tag, first], rest) = der.split_first_chunk()?;
+    if first < 0x80 {
+        return rest.split_at_checked(first.into());
+    }
+    let (len, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
+    rest.split_at_checked(len.iter().fold(0, |len, byte| len << 8 | usize::from(*byte)))
 }
 
 /// The first name of a certificate that is not trusted. Such a certificate may have thousands, and

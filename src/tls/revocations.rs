@@ -3,6 +3,7 @@
 //! rustls verifies the signature of a list only during a handshake. A list with a wrong signature
 //! would therefore load, and then lock out every client of its issuer.
 
+use super::names::split_der;
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateRevocationListDer, SubjectPublicKeyInfoDer};
 use webpki::{BorrowedCertRevocationList, CertRevocationList, RawPublicKeyEntity};
@@ -47,14 +48,9 @@ fn signed_part(list: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&fields[..fields.len() - after_signed.len()], bits.strip_prefix(&[0])?))
 }
 
-/// The content of the first DER value, and the bytes after it.
+/// The content of the first DER value if it has this tag, and the bytes after it.
 fn split_value(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
-    let (&first, rest) = der.strip_prefix(&[tag])?.split_first()?;
-    if first < 0x80 {
-        return rest.split_at_checked(first.into());
-    }
-    let (len, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-    rest.split_at_checked(len.iter().fold(0, |len, byte| len << 8 | usize::from(*byte)))
+    split_der(der).filter(|_| der[0] == tag)
 }
 
 fn sequence_of(content: &[u8]) -> Vec<u8> {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  read:   socket ─▶ one record at a time ─▶ plaintext ─▶ the caller's buffer
-//!  write:  the caller's bytes ─▶ records, 64 KiB at most ─▶ socket, as far as it has room
+//!  write:  the caller's bytes ─▶ records, 64 KiB at most ─▶ socket, until it would block
 //! ```
 //!
 //! Invariants:

@@ -15,12 +15,12 @@ fn identity(name: &str) -> Identity {
     Identity { cert: format!("/{name}.pem").into(), key: format!("/{name}.key").into() }
 }
 
-/// One end of a socket that takes `room` more bytes and then would block.
+/// One end of a socket that takes `capacity` more bytes and then would block.
 #[derive(Default)]
 struct End {
     inbound: VecDeque<u8>,
     outbound: VecDeque<u8>,
-    room: usize,
+    capacity: usize,
     ended: bool,
 }
 
@@ -35,11 +35,11 @@ impl Read for End {
 
 impl Write for End {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.room == 0 {
+        if self.capacity == 0 {
             return Err(ErrorKind::WouldBlock.into());
         }
-        let n = bytes.len().min(self.room);
-        self.room -= n;
+        let n = bytes.len().min(self.capacity);
+        self.capacity -= n;
         self.outbound.extend(&bytes[..n]);
         Ok(n)
     }
@@ -60,8 +60,8 @@ fn shake(client: &mut Session, server: &mut Session, ends: &mut [End; 2]) -> io:
     };
     for _ in 0..10 {
         let [c, s] = &mut *ends;
-        c.room = usize::MAX;
-        s.room = usize::MAX;
+        c.capacity = usize::MAX;
+        s.capacity = usize::MAX;
         client.flush(c)?;
         s.inbound.append(&mut c.outbound);
         quiet(server.read(s, &mut [0; 10]))?;
@@ -189,7 +189,7 @@ fn who_is_dialed_by_his_address_shows_a_certificate_for_his_name() {
 #[test]
 fn every_byte_arrives_once_and_in_order_and_no_edge_is_waited_for_in_vain() {
     let handles = files(&["beach", "alice"]);
-    for (room, len, ask) in
+    for (capacity, len, ask) in
         [(1, 3_000, 1_000), (77, 50_000, 70_000), (5_000, 300_000, 1), (1 << 20, 900_000, 65_536)]
     {
         let len = if ask == 1 { 30_000 } else { len };
@@ -202,7 +202,7 @@ fn every_byte_arrives_once_and_in_order_and_no_edge_is_waited_for_in_vain() {
         let mut out = vec![0; ask];
         let [c, s] = &mut ends;
         while got.len() < said.len() {
-            c.room = room;
+            c.capacity = capacity;
             match client.write(c, &[IoSlice::new(&said[sent..])]) {
                 Ok(n) => sent += n,
                 Err(e) => assert_eq!(e.kind(), ErrorKind::WouldBlock),
@@ -223,7 +223,7 @@ fn every_byte_arrives_once_and_in_order_and_no_edge_is_waited_for_in_vain() {
             let left = server.read(s, &mut out).map_err(|e| e.kind());
             assert_eq!(left, Err(ErrorKind::WouldBlock), "plaintext was left inside");
         }
-        assert!(got == said, "room {room}");
+        assert!(got == said, "capacity {capacity}");
     }
 }
 
@@ -308,8 +308,8 @@ fn a_step_of_a_handshake_costs_as_much_as_reading_much() {
     let handles = files(&["beach", "alice"]);
     let (mut client, mut server) = pair(&handles, None);
     let [mut c, mut s] = [End::default(), End::default()];
-    c.room = usize::MAX;
-    s.room = usize::MAX;
+    c.capacity = usize::MAX;
+    s.capacity = usize::MAX;
     client.flush(&mut c).unwrap();
     // A part of a greeting costs its bytes only.
     s.inbound.extend(c.outbound.drain(..10));
