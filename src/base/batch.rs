@@ -694,7 +694,7 @@ impl WriteBatch {
     /// - Its lists have the limits of [`Txn::check_large`].
     /// - It may delete any number of keys. Watches see the largest ranges as range deletes.
     /// - It compares leases as signed numbers.
-    /// - A read that finds no room in the reply has no entries and sets `more`.
+    /// - A read that does not fit in the reply has no entries and sets `more`.
     ///
     /// # Errors
     /// As for [`WriteBatch::txn`].

@@ -123,10 +123,6 @@ pub(crate) const MAX_QUEUED_BYTES: usize = 128 << 20;
 /// [`CONNECTION_OUTPUT_SOFT_BYTES`] together. Up to 4 requests that are refused immediately are
 /// accepted in addition.
 pub const MAX_CONNECTION_IN_FLIGHT: usize = 1_024;
-/// Most bytes of requests in flight on one connection; at the limit the server stops reading from
-/// it. One request may exceed the limit alone. So a connection that sends large values uses only a
-/// part of [`MAX_QUEUED_BYTES`].
-pub(crate) const MAX_CONNECTION_IN_FLIGHT_BYTES: usize = 16 << 20;
 /// Most requests that the server admits from one connection before the next connection's turn. The
 /// remaining ones follow in the same iteration of the event loop.
 pub const REQUESTS_PER_ROUND: usize = 128;
@@ -169,10 +165,6 @@ pub const MAX_MULTI_GET_KEYS: usize = 1_024;
 /// Most value bytes in the reply to one MULTI_GET; with more the reply is `REPLY_TOO_LARGE`. The
 /// largest value fits.
 pub const MAX_MULTI_GET_BYTES: usize = 12 << 20;
-/// Most bytes that all MULTI_GETs together hold while they wait for the disk: the values found in
-/// memory, and some bytes per key. At the limit the next ones wait for their turn, at most until
-/// their deadline.
-pub(crate) const MAX_PARKED_MULTI_GET_BYTES: usize = 64 << 20;
 /// The longest reply: the result of a SCAN or a MULTI_GET as text, in which a byte may take four.
 pub(crate) const MAX_TEXT_REPLY_BYTES: usize = 4 * MAX_MULTI_GET_BYTES + (1 << 20);
 /// Most value bytes that reads have loaded from the disk and the event loop has not processed yet.
@@ -186,9 +178,9 @@ pub const READ_TURN_BYTES: usize = 4 << 20;
 pub const SMALL_READ_BYTES: usize = 16 << 10;
 /// Entries that one scan slice looks at before it yields, live or not.
 pub const SCAN_SLICE_STEPS: usize = 4_096;
-/// Most scans that hold entries or have a job on the disk, each with at most about three times
-/// [`MAX_SCAN_BYTES`]. The others wait for their first slice, at most until their deadline.
-pub const MAX_RUNNING_SCANS: usize = 32;
+/// Most bytes that scans, multi-gets, and the reads of transactions reserve for their results. The
+/// others wait for their first slice, at most until their deadline.
+pub(crate) const MAX_RESULT_BYTES: usize = 448 << 20;
 /// Most snapshots for scans of several pages over the network. For one more, the snapshot that was
 /// unused the longest is released, as after [`WIRE_SNAPSHOT_TTL_MS`].
 pub const MAX_WIRE_SNAPSHOTS: usize = 256;
@@ -351,31 +343,18 @@ pub const MIN_REQUEST_MEMORY_BYTES: u64 = 160 << 20;
 /// requests and replies are still served, but may exceed the memory.
 pub const LEAST_REQUEST_MEMORY_BYTES: u64 = 32 << 20;
 
-/// The limits on the memory that clients can occupy on a node, by use. All follow from the setting
-/// `--request-memory`: most limits are the same fraction of their constants, and the largest
-/// request always fits.
+/// Divides `--request-memory` between the stages of a request. Each stage gets the same fraction of
+/// its constant, but the largest request always fits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestMemory {
     /// Incomplete requests: [`MAX_INPUT_BYTES`].
     pub input_bytes: usize,
     /// Admitted requests: `MAX_QUEUED_BYTES`. Writes have a copy in the log's next groups.
     pub queued_bytes: usize,
-    /// Uncommitted writes among them. The limit leaves space for reads while the log makes no
-    /// progress.
-    pub uncommitted_bytes: usize,
-    /// Those of one connection: `MAX_CONNECTION_IN_FLIGHT_BYTES`.
-    pub connection_queued_bytes: usize,
+    /// The results of running reads: `MAX_RESULT_BYTES`.
+    pub result_bytes: usize,
     /// Unsent replies: `MAX_OUTPUT_BYTES`.
     pub output_bytes: usize,
-    /// Those of one connection above which its reads are answered `BUSY`: see
-    /// [`CONNECTION_OUTPUT_HARD_BYTES`].
-    pub connection_output_bytes: usize,
-    /// Running scans: [`MAX_RUNNING_SCANS`].
-    pub scans: usize,
-    /// Waiting MULTI_GETs: `MAX_PARKED_MULTI_GET_BYTES`.
-    pub multi_get_bytes: usize,
-    /// Values that reads have loaded from the disk: [`MAX_UNTAKEN_READ_BYTES`].
-    pub untaken_bytes: usize,
     /// Entries that a follower cannot apply: `DEFAULT_MAX_UNAPPLIED_BYTES`.
     pub unapplied_bytes: u64,
 }
@@ -385,27 +364,45 @@ impl RequestMemory {
     #[must_use]
     pub fn of(bytes: u64) -> Self {
         let part = |whole: usize| (whole as u64 * bytes / MAX_REQUEST_MEMORY_BYTES) as usize;
-        // One request may exceed the limits on admitted ones, so these shrink further.
+        // One request may exceed the limit on admitted ones, so that limit shrinks further.
         let small = bytes.min(MIN_REQUEST_MEMORY_BYTES);
-        let least = |whole: usize| (whole as u64 * small / MIN_REQUEST_MEMORY_BYTES) as usize;
-        let queued_bytes = part(MAX_QUEUED_BYTES).max(least(MAX_FRAME_BYTES));
-        let output_bytes = part(MAX_OUTPUT_BYTES).max(MAX_TEXT_REPLY_BYTES);
-        let most_beside_a_reply = CONNECTION_OUTPUT_HARD_BYTES - MAX_FRAME_BYTES;
+        let least_queued = (MAX_FRAME_BYTES as u64 * small / MIN_REQUEST_MEMORY_BYTES) as usize;
         Self {
             // If half of this is in use, all connections are read in small steps. The other half is
             // for clients that are in the middle of a large frame.
             input_bytes: part(MAX_INPUT_BYTES).max(2 * MAX_FRAME_BYTES),
-            queued_bytes,
-            // The largest batch need not wait until all others are committed.
-            uncommitted_bytes: (queued_bytes / 2).max(least(MAX_BATCH_BYTES + (1 << 20))),
-            connection_queued_bytes: part(MAX_CONNECTION_IN_FLIGHT_BYTES),
-            output_bytes,
-            connection_output_bytes: most_beside_a_reply.min(output_bytes / 2),
-            scans: part(MAX_RUNNING_SCANS).max(1),
-            multi_get_bytes: part(MAX_PARKED_MULTI_GET_BYTES),
-            untaken_bytes: part(MAX_UNTAKEN_READ_BYTES),
+            queued_bytes: part(MAX_QUEUED_BYTES).max(least_queued),
+            result_bytes: part(MAX_RESULT_BYTES),
+            output_bytes: part(MAX_OUTPUT_BYTES).max(MAX_TEXT_REPLY_BYTES),
             unapplied_bytes: part(DEFAULT_MAX_UNAPPLIED_BYTES as usize) as u64,
         }
+    }
+
+    /// The uncommitted writes among the admitted requests. The rest is for reads while the log
+    /// makes no progress. The largest batch need not wait until all others are committed.
+    #[must_use]
+    pub fn uncommitted_bytes(&self) -> usize {
+        let largest = MAX_BATCH_BYTES + (1 << 20);
+        (self.queued_bytes / 2).max(largest.min(self.queued_bytes / 16 * 13))
+    }
+
+    /// The requests in flight at which the server stops reading from a connection.
+    #[must_use]
+    pub const fn connection_queued_bytes(&self) -> usize {
+        self.queued_bytes / RESERVED_FRACTION
+    }
+
+    /// The unsent replies of a connection above which its reads get `BUSY`. See
+    /// [`CONNECTION_OUTPUT_HARD_BYTES`].
+    #[must_use]
+    pub fn connection_output_bytes(&self) -> usize {
+        (CONNECTION_OUTPUT_HARD_BYTES - MAX_FRAME_BYTES).min(self.output_bytes / 2)
+    }
+
+    /// The values that jobs have read from the disk: [`MAX_UNTAKEN_READ_BYTES`].
+    #[must_use]
+    pub const fn untaken_bytes(&self) -> usize {
+        self.result_bytes / (MAX_RESULT_BYTES / MAX_UNTAKEN_READ_BYTES)
     }
 
     /// The memory of the watches that wait for changes. Those of etcd's API need about as much
@@ -416,14 +413,14 @@ impl RequestMemory {
     }
 
     /// The memory for incomplete large requests, except the largest one. On a small node, the rest
-    /// of `input_bytes` is room for that request.
+    /// of `input_bytes` is for that request.
     #[must_use]
     pub fn admitted_input_bytes(&self) -> usize {
         self.input_bytes.min(self.queued_bytes.saturating_mul(MAX_INPUT_BYTES / MAX_QUEUED_BYTES))
     }
 
     /// The memory for replies against which large reads are admitted. With little memory, the rest
-    /// of `output_bytes` only gives the longest reply room.
+    /// of `output_bytes` is only for the longest reply.
     #[must_use]
     pub fn admitted_output_bytes(&self) -> usize {
         self.output_bytes.min(self.queued_bytes.saturating_mul(MAX_OUTPUT_BYTES / MAX_QUEUED_BYTES))
@@ -445,6 +442,12 @@ pub const RESERVED_FRACTION: usize = 8;
 #[must_use]
 pub fn reserve_for_others(own: usize, limit: usize) -> usize {
     own.min(limit / RESERVED_FRACTION)
+}
+
+/// How much of `limit` large requests and replies must leave to small ones.
+#[must_use]
+pub const fn reserve_for_small(limit: usize) -> usize {
+    limit / 16
 }
 
 /// Default deadline of a request that names none.
@@ -510,20 +513,19 @@ mod tests {
     fn the_bounds_of_requests_are_whole_with_the_most_memory_and_together_never_exceed_it() {
         let whole = RequestMemory::default();
         assert_eq!(
-            (whole.input_bytes, whole.queued_bytes, whole.output_bytes, whole.scans),
-            (MAX_INPUT_BYTES, MAX_QUEUED_BYTES, MAX_OUTPUT_BYTES, MAX_RUNNING_SCANS)
+            (whole.input_bytes, whole.queued_bytes, whole.output_bytes, whole.result_bytes),
+            (MAX_INPUT_BYTES, MAX_QUEUED_BYTES, MAX_OUTPUT_BYTES, MAX_RESULT_BYTES)
         );
-        assert_eq!(whole.connection_queued_bytes, MAX_CONNECTION_IN_FLIGHT_BYTES);
-        assert_eq!(whole.connection_output_bytes + MAX_FRAME_BYTES, CONNECTION_OUTPUT_HARD_BYTES);
+        assert_eq!(whole.connection_queued_bytes(), 16 << 20);
+        assert_eq!(whole.connection_output_bytes() + MAX_FRAME_BYTES, CONNECTION_OUTPUT_HARD_BYTES);
         assert_eq!(whole.unapplied_bytes, DEFAULT_MAX_UNAPPLIED_BYTES);
         for bytes in (MIN_REQUEST_MEMORY_BYTES..=MAX_REQUEST_MEMORY_BYTES).step_by(1 << 20) {
             let memory = RequestMemory::of(bytes);
             let sum = memory.input_bytes
                 + 2 * memory.queued_bytes
                 + memory.output_bytes
-                + memory.scans * 3 * MAX_SCAN_BYTES
-                + memory.multi_get_bytes
-                + memory.untaken_bytes;
+                + memory.result_bytes
+                + memory.untaken_bytes();
             assert!(sum as u64 <= bytes, "{bytes}: {memory:?}");
         }
     }
@@ -533,13 +535,16 @@ mod tests {
         let least = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES);
         assert!(least.input_bytes / 2 >= MAX_FRAME_BYTES, "{least:?}");
         assert!(least.queued_bytes >= MAX_FRAME_BYTES, "{least:?}");
-        assert!(least.uncommitted_bytes > MAX_BATCH_BYTES, "{least:?}");
-        assert!(least.uncommitted_bytes + (2 << 20) < least.queued_bytes, "{least:?}");
+        assert!(least.uncommitted_bytes() > MAX_BATCH_BYTES, "{least:?}");
+        assert!(least.uncommitted_bytes() + (2 << 20) < least.queued_bytes, "{least:?}");
         assert!(least.output_bytes >= MAX_TEXT_REPLY_BYTES, "{least:?}");
         // Who asks for more than it takes is told so before it counts as slow.
-        assert!(least.connection_output_bytes + MAX_FRAME_BYTES <= least.output_bytes, "{least:?}");
+        assert!(
+            least.connection_output_bytes() + MAX_FRAME_BYTES <= least.output_bytes,
+            "{least:?}"
+        );
         // Each of these may be exceeded by one.
-        let others = [least.connection_queued_bytes, least.multi_get_bytes, least.untaken_bytes];
-        assert!(least.scans > 0 && others.iter().all(|bytes| *bytes > 0), "{least:?}");
+        let others = [least.connection_queued_bytes(), least.result_bytes, least.untaken_bytes()];
+        assert!(others.iter().all(|bytes| *bytes > 0), "{least:?}");
     }
 }

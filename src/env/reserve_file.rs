@@ -125,7 +125,7 @@ impl ReserveFile {
         self.resize(&mut state)
     }
 
-    /// Gives the file its wanted size, as far as the disk has room.
+    /// Gives the file its wanted size, as far as the disk has space.
     fn resize(&self, state: &mut State) -> IoResult<()> {
         let file = self.open(OpenMode::ReadWrite)?;
         let mut len = file.len()?;

@@ -18,6 +18,8 @@ use crate::port::NodeMemory;
 use crate::token::LoginInputs;
 use crate::{Code, Codec, Condition, NodeView, Opening, Rope, Status};
 use beachdb_base::access::{Account, SERVER_USER, TokenHash};
+pub(crate) use beachdb_base::executor::TaskId;
+use beachdb_base::executor::{self, Executor};
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
@@ -28,7 +30,6 @@ use slotmap::{Key, SlotMap};
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -43,7 +44,6 @@ const KEPT_TASKS: usize = 512;
 slotmap::new_key_type! {
     /// A call of one connection. The default value identifies no call.
     pub struct CallId;
-    pub(crate) struct TaskId;
 }
 
 /// What the client of a call receives.
@@ -59,17 +59,16 @@ pub enum Output {
 }
 
 /// The future of a task. If it fails, its call ends with this error.
-pub(crate) type Work<'a> = Pin<Box<dyn Future<Output = Result<(), Status>> + 'a>>;
+pub(crate) type Work<'a> = executor::Work<'a, Result<(), Status>>;
 
 /// The approximate memory of a call with its first task.
 const CALL_BYTES: usize = 2 << 10;
 /// The same for a further task, in addition to its future: its entries in the tables of its call.
-const TASK_BYTES: usize = size_of::<Task>() + 192;
+const TASK_BYTES: usize = size_of::<Task>() + 208;
 
 pub(crate) struct Task {
     pub call: CallId,
-    /// `None` while it is polled.
-    pub work: Option<Work<'static>>,
+
     /// The reply, with its memory.
     pub reply: Option<(Reply, usize)>,
     /// The request id of the task's WATCH, while the node has not replied.
@@ -190,9 +189,7 @@ pub(crate) struct Shared {
     pub history_from: SequenceNumber,
     /// `None`: the call has ended, but its id is still in use.
     pub calls: SlotMap<CallId, Option<Box<CallState>>>,
-    pub tasks: SlotMap<TaskId, Box<Task>>,
-    /// The task that is being polled.
-    pub running: TaskId,
+    pub tasks: Executor<Box<Task>, Result<(), Status>>,
     pub ready: VecDeque<TaskId>,
     pub sleepers: BTreeSet<TaskId>,
     /// The earliest time for which one of them has asked.
@@ -270,21 +267,25 @@ impl Shared {
         let is_first = self.call(call).is_none_or(|state| state.first_task.is_null());
         let bytes = if is_first { CALL_BYTES } else { size_of_val(&*work) + TASK_BYTES };
         self.task_bytes += bytes;
-        let task = Task { call, work: Some(work), reply: None, watching: None, bytes };
-        let id = self.tasks.insert(Box::new(task));
+        let task = Task { call, reply: None, watching: None, bytes };
+        let id = self.tasks.insert(Box::new(task), work);
         self.ready.push_back(id);
         id
     }
 
     /// The caller must release its borrow of `Shared` before it drops the task, because a task may
     /// use this state when it is dropped.
-    pub fn remove_task(&mut self, id: TaskId) -> Option<Box<Task>> {
+    pub fn remove_task(
+        &mut self,
+        id: TaskId,
+    ) -> Option<executor::Task<Box<Task>, Result<(), Status>>> {
         drop(self.take_reply(id));
         let task = self.tasks.remove(id)?;
-        self.task_bytes -= task.bytes;
-        self.abandoned.extend(task.watching);
+        let Task { call, watching, bytes, .. } = *task.state;
+        self.task_bytes -= bytes;
+        self.abandoned.extend(watching);
         self.sleepers.remove(&id);
-        if let Some(call) = self.call(task.call) {
+        if let Some(call) = self.call(call) {
             call.further_tasks.remove(&id);
         }
         Some(task)
@@ -525,7 +526,7 @@ impl Call {
     pub async fn wait<T>(&self, mut check: impl FnMut(&mut Shared, TaskId) -> Option<T>) -> T {
         poll_fn(|_| {
             let shared = &mut *self.shared();
-            let task = shared.running;
+            let task = shared.tasks.running_id();
             check(shared, task).map_or(Poll::Pending, Poll::Ready)
         })
         .await
@@ -550,14 +551,9 @@ impl Call {
     }
 
     async fn pause(&self, enlist: fn(&mut Shared, TaskId)) {
-        let mut has_paused = false;
-        self.wait(|shared, task| {
-            if !has_paused {
-                enlist(shared, task);
-            }
-            std::mem::replace(&mut has_paused, true).then_some(())
-        })
-        .await;
+        let task = self.shared().tasks.running_id();
+        enlist(&mut self.shared(), task);
+        executor::suspend().await;
     }
 
     /// Waits until the previous response has been sent.
@@ -850,7 +846,7 @@ impl Call {
             } else {
                 &mut shared.unsent
             };
-            queue.push_back(Unsent { task: shared.running, user, ask, bytes, deadline });
+            queue.push_back(Unsent { task: shared.tasks.running_id(), user, ask, bytes, deadline });
         }
 
         let reply = self.wait(Shared::take_reply).await;

@@ -28,7 +28,7 @@ use beachdb_proto::{Reply, Response};
 use slotmap::Key;
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 
 /// The most pages of ranges in flight.
 const MAX_PAGES: usize = MAX_CONNECTION_IN_FLIGHT / 2;
@@ -50,7 +50,7 @@ pub struct Calls {
 
 impl std::fmt::Debug for Calls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Calls with {} tasks", self.shared.borrow().tasks.len())
+        write!(f, "Calls with {} calls", self.shared.borrow().calls.len())
     }
 }
 
@@ -233,7 +233,7 @@ impl Calls {
             has_asked_for_document |= ask.is_document();
             if matches!(ask, Ask::Metrics) {
                 shared.keep_reply(task, Response::Stats(node.metrics()).into(), true);
-            } else if task.is_null() || shared.tasks.contains_key(task) {
+            } else if task.is_null() || shared.tasks.contains(task) {
                 shared.last_request += 1;
                 let id = shared.last_request;
                 let is_watch = matches!(ask, Ask::Watch { .. });
@@ -277,21 +277,17 @@ impl Calls {
     /// Polls one task; `false` if none is ready.
     fn poll_next(&mut self) -> bool {
         self.drop_ended();
-        let (id, mut work) = {
+        let (id, mut polling) = {
             let shared = &mut *self.shared.borrow_mut();
             let Some(id) = shared.ready.pop_front() else { return false };
-            let Some(work) = shared.tasks.get_mut(id).and_then(|task| task.work.take()) else {
-                return true;
-            };
-            shared.running = id;
-            (id, work)
+            let Some(polling) = shared.tasks.begin_poll(id) else { return true };
+            (id, polling)
         };
-        let polled = work.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let polled = polling.poll();
         let shared = &mut *self.shared.borrow_mut();
-        let task = &mut shared.tasks[id];
-        task.work = Some(work);
+        shared.tasks.end_poll(polling);
         if let Poll::Ready(result) = polled {
-            let call = task.call;
+            let call = shared.tasks[id].call;
             match result {
                 Ok(()) if shared.call(call).is_some_and(|call| call.first_task != id) => {
                     shared.ended.push(id)

@@ -17,7 +17,7 @@ const RESPONSE_NS: u64 = 1_000_000_000;
 const POLL_NS: u64 = 100_000_000;
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
-    let Description::Stats { table_bytes, room_bytes, .. } = call.describe(Subject::Stats).await?
+    let Description::Stats { table_bytes, spare_bytes, .. } = call.describe(Subject::Stats).await?
     else {
         return Err(unexpected());
     };
@@ -44,7 +44,8 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
     };
     if let Some(storage_version) = version.of_storage() {
         response.storage_version = storage_version;
-        response.db_size_quota = room_bytes.map_or(0, |room| db_size.saturating_add_unsigned(room));
+        response.db_size_quota =
+            spare_bytes.map_or(0, |spare| db_size.saturating_add_unsigned(spare));
         // An empty message states that no downgrade is enabled.
         response.downgrade_info = Some(Empty {});
     }

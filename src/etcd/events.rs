@@ -342,7 +342,7 @@ impl EventPages {
 
         // A canceled watch must not leave a part of a response, so another task sends it.
         let sender = Sender::new(call).await;
-        let watch = call.shared().running;
+        let watch = call.shared().tasks.running_id();
         let is_sent = Rc::new(Cell::new(false));
         let report = Rc::clone(&is_sent);
         call.spawn(async move {

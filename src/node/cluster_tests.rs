@@ -5,6 +5,7 @@
 use crate::test_requests::{
     delete_batch, error, get_request, put_batch, txn_request, value_of, write_as, write_request,
 };
+use crate::testing::Admin;
 use crate::testing::Cluster;
 use beachdb_base::LogIndex;
 use beachdb_base::Nanos;

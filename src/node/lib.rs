@@ -139,5 +139,5 @@ pub use status::{
     CertificateExpiry, ReadStats, ReceiveStatus, SnapshotStatus, StageDetail, Stats, Status,
 };
 pub(crate) use types::BASELINE_FEATURES;
-pub use types::{Action, Admin, Event, FEATURES, FatalError, Observed, Origin, PeerFacts};
+pub use types::{Action, Event, FEATURES, FatalError, Observed, Origin, PeerFacts};
 pub use types::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};

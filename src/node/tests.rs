@@ -614,7 +614,8 @@ fn a_get_that_waits_for_those_before_it_says_so() {
 #[test]
 #[ignore = "long"]
 fn few_scans_run_at_once_and_the_others_wait_for_them() {
-    use beachdb_base::limits::MAX_RUNNING_SCANS;
+    // Each reserves 12 MiB, and a sixteenth of the 448 MiB stays free for small reads.
+    const MAX_RUNNING_SCANS: usize = 35;
     let mut batch = WriteBatch::new();
     for n in 0..6_000 {
         batch.put(format!("k{n:06}").as_bytes(), b"").unwrap();
@@ -653,14 +654,21 @@ fn few_scans_run_at_once_and_the_others_wait_for_them() {
 #[test]
 fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
     use beachdb_proto::KeyList;
-    let mut cluster = with_log(&[put_batch("k", "1")], on_disk);
+    let mut cluster = with_log(&[put_batch("k", "1")], |config| {
+        on_disk(config);
+        config.request_memory.result_bytes = 64 << 20;
+    });
     let keys = KeyList::of([&b"k"[..]; 1_024]).unwrap();
     let read = Request::MultiGet(keys.as_request(SequenceNumber::ZERO));
     let reads: Vec<Origin> = (0..140).map(|_| cluster.submit(1, read, 10_000)).collect();
     for _ in 0..140 {
         cluster.driver(1).turn();
     }
-    assert_eq!(read_stats(&cluster).on_disk as usize, 128, "64 MiB, with 512 bytes a key");
+    assert_eq!(
+        read_stats(&cluster).on_disk as usize,
+        121,
+        "15/16 of 64 MiB and one more read, with 512 bytes a key"
+    );
     assert_ne!(cluster.node(1).next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     cluster.driver(1).settle();
     for origin in reads {

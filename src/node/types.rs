@@ -79,17 +79,6 @@ pub enum Event {
         /// The first members.
         members: Membership,
     },
-    /// A command of an operator. It is answered like a request, by one [`Action::Reply`] with the
-    /// opcode [`Opcode::Admin`]. The reply is *Written* when the command is done, or an
-    /// error that reports its effect.
-    Admin {
-        /// The client that receives the reply.
-        origin: Origin,
-        /// The command.
-        command: Admin,
-        /// When the operator gives up.
-        deadline: Nanos,
-    },
     /// The result of [`Action::Introduce`]. Dropped if it is no longer needed.
     Introduced {
         /// The token of the action.
@@ -134,19 +123,6 @@ pub struct PeerFacts {
     pub peer_address: String,
     /// Where clients reach it.
     pub client_address: String,
-}
-
-/// A command of an operator. The leader executes it, and other nodes refuse it with `NOT_LEADER`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Admin {
-    /// A new replica that gets the log and does not vote. Its node number must not be a member's.
-    AddLearner(Member),
-    /// This learner votes from now on; refused while it has not caught up.
-    Promote(NodeId),
-    /// Removes this member, which may be the leader.
-    Remove(NodeId),
-    /// Transfers leadership to this voter, or (`None`) to the one with the longest log.
-    Transfer(Option<NodeId>),
 }
 
 /// What the driver must do, in order.

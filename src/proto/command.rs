@@ -8,6 +8,7 @@ use crate::{
 use beachdb_base::access::{AccessEntry, AccessError};
 use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::BatchRef;
+use beachdb_base::limits::MAX_DEADLINE_MS;
 use beachdb_base::query::Query;
 use beachdb_base::txn::{Txn, TxnRef};
 use beachdb_base::{Nanos, SequenceNumber};
@@ -117,6 +118,14 @@ pub struct WatchCommand<'a> {
     /// The command continues a watch. The history floor then does not end it while the node still
     /// has its changes in memory.
     pub has_begun: bool,
+}
+
+impl WatchCommand<'_> {
+    /// How long it waits for a change.
+    #[must_use]
+    pub fn wait_ns(&self) -> u64 {
+        u64::from(self.wait_ms).min(MAX_DEADLINE_MS) * 1_000_000
+    }
 }
 
 impl<'a> Command<'a> {

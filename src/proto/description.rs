@@ -32,7 +32,7 @@ pub enum Description {
     Stats {
         table_bytes: u64,
         /// The free disk space beyond the reserve, if it was measured.
-        room_bytes: Option<u64>,
+        spare_bytes: Option<u64>,
         /// A requested compaction has not ended.
         is_compacting: bool,
         /// A flush or a compaction has failed, or lacks disk space.

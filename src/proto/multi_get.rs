@@ -169,8 +169,8 @@ impl MultiGetReply {
             let value_len = r.u32(offset + 8) as usize;
             r.zero(offset + 12, 4, "reserved")?;
             let value_at = offset + VALUE_FIXED_BYTES;
-            let room = r.body.len() - value_at;
-            if value_len.saturating_add(padding(value_len)) > room {
+            let left = r.body.len() - value_at;
+            if value_len.saturating_add(padding(value_len)) > left {
                 return Err(r.bad("value length", offset + 8, "within the body", value_len as u64));
             }
             if seq == SequenceNumber::ZERO && value_len > 0 {

@@ -594,9 +594,9 @@ fn decode_entry(r: &Reader<'_>, at: usize) -> Result<(ScanEntry, usize), BodyErr
     let key_len = r.u32(at + 8) as usize;
     let value_len = r.u32(at + 12) as usize;
     let key_at = at + ENTRY_FIXED_BYTES;
-    let room = r.body.len() - key_at;
+    let left = r.body.len() - key_at;
     let data = key_len.saturating_add(value_len);
-    if data.saturating_add(padding(data)) > room {
+    if data.saturating_add(padding(data)) > left {
         return Err(r.bad("entry length", at + 8, "within the body", data as u64));
     }
     let value_at = key_at + key_len;

@@ -119,7 +119,7 @@ pub trait LogStore: LogView {
     /// Sets how much space the log may allocate in advance for spare segments. `None` means that
     /// space is short, and a job in [`Lane::Maintenance`] frees the spares. Returns the number of
     /// segments that the job frees.
-    fn allow_spares(&mut self, room: Option<u64>) -> u64;
+    fn allow_spares(&mut self, free_bytes: Option<u64>) -> u64;
 
     /// Asks for the clean end: once nothing is pending, the next [`LogStore::kick`] writes and
     /// syncs a final watermark, and [`LogOutcome::Closed`] comes back. Nothing may be submitted
@@ -408,7 +408,7 @@ impl LogStore for MemLog {
 
     fn use_reserve(&mut self) {}
 
-    fn allow_spares(&mut self, _room: Option<u64>) -> u64 {
+    fn allow_spares(&mut self, _free_bytes: Option<u64>) -> u64 {
         0
     }
 

@@ -21,7 +21,7 @@
 //! it at once, and one that has them accepts it when they are durable. So entries are sent again
 //! only when they, or the connection, are known to be lost.
 //!
-//! A follower without room for entries drops them, and answers heartbeats. So after a loss one
+//! A follower that cannot store entries drops them, and answers heartbeats. So after a loss one
 //! append is sent at a time until `match` rises, and each further loss doubles the time to the next
 //! one.
 //!

@@ -460,8 +460,8 @@ impl Raft {
             return None;
         }
 
-        let room = settings.max_inflight_bytes.saturating_sub(window.bytes());
-        Some(settings.max_append_bytes.min(room).max(1))
+        let left = settings.max_inflight_bytes.saturating_sub(window.bytes());
+        Some(settings.max_append_bytes.min(left).max(1))
     }
 
     /// Whether the last append left so long ago that the next one should not wait for a reply.

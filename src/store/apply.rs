@@ -7,7 +7,7 @@
 //!
 //! This file has the rows of the members, the features in use, the start of this history, and the
 //! history floor. The other rows are in [`sessions`](crate::session),
-//! [`leases`](crate::lease), [`regions`](crate::cluster::regions)(crate::cluster::regions),
+//! [`leases`](crate::lease), [`regions`](crate::cluster::regions),
 //! [`users`](crate::user), [`alarms`](crate::cluster::alarms),
 //! [`roster`](crate::cluster::roster), and [`timeline`](crate::history::timeline).
 //! `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*.
@@ -231,7 +231,7 @@ pub enum EntryOutcome {
     Registered {
         /// Its id: the entry's index.
         client_id: u64,
-        /// The session that had to make room for it.
+        /// The session that it has evicted.
         evicted: Option<u64>,
     },
 }

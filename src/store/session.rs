@@ -259,7 +259,7 @@ impl Sessions {
     /// Creates an empty table. `max_sessions` must be equal on all replicas, so that they evict the
     /// same sessions.
     pub fn new(max_sessions: usize) -> Self {
-        assert!(max_sessions > 0, "a session that is registered must have room");
+        assert!(max_sessions > 0, "at least one session must fit");
         Self {
             by_id: BTreeMap::new(),
             by_use: BTreeMap::new(),
@@ -430,7 +430,7 @@ impl Sessions {
             evicted = Some(id);
         }
 
-        // Make room. The choice depends only on the log, so all replicas evict the same session.
+        // Evict one. The choice depends only on the log, so all replicas evict the same session.
         while self.by_id.len() >= self.max_sessions {
             let oldest = self.choose_evicted(owner, shares);
             rows.push(InternalOp::delete(&session_row(oldest)));

@@ -32,13 +32,13 @@ pub struct CachingAllocator;
 struct FreeList {
     first: Cell<*mut u8>,
     /// How many more blocks it may take.
-    room: Cell<usize>,
+    vacancies: Cell<usize>,
 }
 
 thread_local! {
     // It has no destructor, so it can be used at any time without an allocation.
     static LISTS: [FreeList; CLASSES] = const {
-        [const { FreeList { first: Cell::new(ptr::null_mut()), room: Cell::new(0) } }; CLASSES]
+        [const { FreeList { first: Cell::new(ptr::null_mut()), vacancies: Cell::new(0) } }; CLASSES]
     };
 }
 
@@ -48,7 +48,7 @@ impl CachingAllocator {
     pub fn cache_in_this_thread() {
         LISTS.with(|lists| {
             for (class, list) in lists.iter().enumerate() {
-                list.room.set(CLASS_BLOCKS.max(CLASS_BYTES / class_layout(class).size()));
+                list.vacancies.set(CLASS_BLOCKS.max(CLASS_BYTES / class_layout(class).size()));
             }
         });
     }
@@ -119,7 +119,7 @@ unsafe impl GlobalAlloc for CachingAllocator {
         // SAFETY: the caller's layout is valid.
         let Some(class) = class_of(layout) else { return unsafe { System.alloc(layout) } };
         LISTS.with(|lists| {
-            let FreeList { first, room } = &lists[class];
+            let FreeList { first, vacancies } = &lists[class];
             let block = first.get();
             if block.is_null() {
                 // SAFETY: no class has the size 0.
@@ -127,7 +127,7 @@ unsafe impl GlobalAlloc for CachingAllocator {
             }
             // SAFETY: `dealloc` has written this pointer.
             first.set(unsafe { block.cast::<*mut u8>().read() });
-            room.set(room.get() + 1);
+            vacancies.set(vacancies.get() + 1);
             block
         })
     }
@@ -137,14 +137,14 @@ unsafe impl GlobalAlloc for CachingAllocator {
         // SAFETY: the system has allocated a large block with this layout.
         let Some(class) = class_of(layout) else { return unsafe { System.dealloc(block, layout) } };
         LISTS.with(|lists| {
-            let FreeList { first, room } = &lists[class];
-            if room.get() == 0 {
+            let FreeList { first, vacancies } = &lists[class];
+            if vacancies.get() == 0 {
                 // SAFETY: the system has allocated a small block with the layout of its class.
                 return unsafe { System.dealloc(block, class_layout(class)) };
             }
             // SAFETY: the block is unused, and it is aligned and large enough for a pointer.
             unsafe { block.cast::<*mut u8>().write(first.replace(block)) };
-            room.set(room.get() - 1);
+            vacancies.set(vacancies.get() - 1);
         });
     }
 

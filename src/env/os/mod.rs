@@ -9,7 +9,7 @@
 //! Architecture invariant: this module is the only place in the library with `std::fs`,
 //! `Instant::now`, threads, and random devices. `tests/layering.rs` and `clippy.toml` enforce it.
 
-#![expect(clippy::disallowed_methods, reason = "this is the room that touches the real world")]
+#![expect(clippy::disallowed_methods, reason = "this is the module that touches the real world")]
 
 mod allocator;
 mod backlog;

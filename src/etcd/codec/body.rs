@@ -242,7 +242,7 @@ impl Sender {
     pub async fn new(call: &Call) -> Self {
         call.writable().await;
         let shared = &mut *call.shared();
-        let id = shared.tasks[shared.running].call;
+        let id = shared.tasks.running().call;
         shared.call(id).into_iter().for_each(|state| state.deferred = Some(Vec::new()));
         Self { call: call.clone(), id }
     }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The pin is that of a snapshot for a follower, so a backup writes no copy on this node. If the
-//! disk has no room for the flushes, a job builds their sstables in memory. Only one backup at a
+//! disk has no space for the flushes, a job builds their sstables in memory. Only one backup at a
 //! time may hold such sstables.
 //!
 //! Invariants:
@@ -15,7 +15,7 @@
 //! - A backup keeps replaced sstables on the disk. It therefore ends with its last piece, with its
 //!   connection, or after [`IDLE_NS`] without a request.
 
-use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::table::{Slot, Ticket};
@@ -44,13 +44,6 @@ enum Backup {
     Idle(SnapshotSource, Nanos),
 }
 
-impl Backup {
-    fn expiry(&self) -> Option<Nanos> {
-        let Self::Idle(_, since) = self else { return None };
-        Some(since.plus(IDLE_NS))
-    }
-}
-
 #[derive(Default)]
 struct Progress {
     by_connection: BTreeMap<u64, Backup>,
@@ -73,10 +66,10 @@ impl Backups {
     pub fn admit(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         read: BackupRead,
     ) -> Result<(), Refusal> {
-        let conn = arrival.origin.conn;
+        let conn = ticket.origin.conn;
         let bad = |why| Err(Refusal::new(ErrorCode::BadRequest, Effect::None, why));
         let mut progress = self.0.borrow_mut();
         match (read, progress.by_connection.get(&conn)) {
@@ -97,7 +90,8 @@ impl Backups {
             _ => {}
         }
 
-        let ticket = cx.admit(arrival)?;
+        cx.admit(ticket)?;
+        let ticket = Rc::clone(ticket);
         let before = progress.by_connection.insert(conn, Backup::Working(Rc::clone(&ticket)));
         drop(progress);
 
@@ -155,7 +149,7 @@ impl Backups {
         })
     }
 
-    /// Builds the sstables for which the disk has no room.
+    /// Builds the sstables for which the disk has no space.
     async fn build_in_memory(
         &self,
         ticket: &Slot,
@@ -235,12 +229,10 @@ fn head_of(cx: &Context, source: &SnapshotSource) -> Option<RegionHead> {
 }
 
 impl Feature for Backups {
-    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
-        self.0.borrow().by_connection.values().filter_map(Backup::expiry).min()
-    }
-
     fn tick(&mut self, cx: &mut Context) {
-        self.0.borrow_mut().by_connection.retain(|_, it| it.expiry().is_none_or(|at| at > cx.now));
+        let is_over =
+            |it: &Backup| matches!(it, Backup::Idle(_, since) if cx.now.since(*since) >= IDLE_NS);
+        self.0.borrow_mut().by_connection.retain(|_, backup| !is_over(backup));
     }
 
     fn drop_cancelled(&mut self, _cx: &mut Context) {

@@ -37,7 +37,7 @@ pub(super) fn check_admin_again(
 /// Refuses an admin's command while another node may have acknowledged a change of users that this
 /// leader has not applied.
 fn check_forwarded_users(cx: &mut Context, requests: &Requests) -> Result<(), Refusal> {
-    match requests.writes().awaits_user_change(cx) {
+    match requests.writes.awaits_user_change(cx) {
         true => Err(access::users_unknown(cx, Opcode::Admin)),
         false => Ok(()),
     }

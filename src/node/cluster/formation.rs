@@ -115,6 +115,14 @@ impl Formation {
         if cx.replica.lifecycle().seed_hash().is_some() {
             self.choice_at = self.plan_choice(cx);
         }
+
+        let due = match self.listening {
+            Listening::Until(end) => Some(end),
+            _ => self.choice_at.filter(|at| *at > cx.now),
+        };
+        if let Some(at) = due.filter(|_| founding_list(&cx.replica).is_some()) {
+            cx.wake_at(at);
+        }
     }
 
     fn plan_choice(&self, cx: &Context) -> Option<Nanos> {
@@ -293,16 +301,7 @@ impl Formation {
     }
 }
 
-impl Feature for Formation {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        let due = match self.listening {
-            Listening::Over => self.choice_at.filter(|at| *at > cx.now)?,
-            Listening::For(_) => Nanos::ZERO,
-            Listening::Until(end) => end,
-        };
-        founding_list(&cx.replica).and(Some(due))
-    }
-}
+impl Feature for Formation {}
 
 /// The list in `--initial-cluster`, while this node may form a cluster from it.
 fn founding_list(replica: &Replica) -> Option<&BTreeMap<NodeId, String>> {

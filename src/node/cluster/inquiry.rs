@@ -188,10 +188,9 @@ impl Inquiry {
     pub const fn answered(&mut self) {
         self.unanswered = self.unanswered.saturating_sub(1);
     }
-}
 
-impl Feature for Inquiry {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+    /// When the node asks, or stops waiting for the answers.
+    fn due_at(&self, cx: &Context) -> Option<Nanos> {
         let Some(asked_at) = self.asked_at else {
             return (self.asks_anybody() && !cx.replica.state().is_out_of_service())
                 .then_some(Nanos::ZERO);
@@ -205,10 +204,13 @@ impl Feature for Inquiry {
         Some(asked_at.plus(REPEAT_NS))
     }
 
-    fn tick(&mut self, cx: &mut Context) {
-        if self.next_wakeup(cx).is_none_or(|at| cx.now < at) {
-            return;
+    pub fn end_turn(&mut self, cx: &mut Context) {
+        let Some(at) = self.due_at(cx) else { return };
+        if cx.now < at {
+            return cx.wake_at(at);
         }
+        // The next turn plans the step after this one.
+        cx.wake_at(cx.now);
 
         if !cx.replica.lifecycle().is_inquiring() {
             self.ask_again(cx);
@@ -219,3 +221,5 @@ impl Feature for Inquiry {
         }
     }
 }
+
+impl Feature for Inquiry {}

@@ -4,7 +4,7 @@
 //! A leader serves badly in four states:
 //!
 //! 1. It has no [space](crate::replica::disk::space). It refuses puts, although the other disks may
-//!    have room.
+//!    have free space.
 //! 2. It cannot read the key of a [condition](beachdb_store::apply::judge). It commits the
 //!    writes of all clients, but applies and answers none.
 //! 3. Its [apply step](crate::replica::apply) waits because of range deletes that it received as a

@@ -41,21 +41,20 @@ impl Listed {
     pub fn clusters(&self) -> Vec<ClusterUid> {
         self.clusters.values().copied().filter(|uid| !uid.is_none()).collect()
     }
-}
 
-impl Feature for Listed {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        let is_asking = !self.clusters.is_empty() && cx.replica.is_blank();
-        is_asking.then_some(self.next_round)
-    }
-
-    fn tick(&mut self, cx: &mut Context) {
-        if self.next_wakeup(cx).is_none_or(|at| cx.now < at) {
+    /// Begins a round if one is due.
+    pub fn end_turn(&mut self, cx: &mut Context) {
+        if self.clusters.is_empty() || !cx.replica.is_blank() {
             return;
         }
-        self.next_round = cx.now.plus(REPEAT_NS);
-        for address in self.clusters.keys().cloned() {
-            cx.out.push(Action::Introduce { token: TOKEN, node: NodeId::ZERO, address });
+        if self.next_round <= cx.now {
+            self.next_round = cx.now.plus(REPEAT_NS);
+            for address in self.clusters.keys().cloned() {
+                cx.out.push(Action::Introduce { token: TOKEN, node: NodeId::ZERO, address });
+            }
         }
+        cx.wake_at(self.next_round);
     }
 }
+
+impl Feature for Listed {}

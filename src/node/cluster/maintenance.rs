@@ -32,10 +32,11 @@ use super::commands::refusal;
 use crate::identity;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
-use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::table::State;
+use crate::requests::table::Ticket;
 use crate::requests::tasks::{self, with};
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_engine::checkpoint::{Checkpoint, CheckpointError, CheckpointStep, Origin};
@@ -120,7 +121,7 @@ impl Maintenance {
     pub fn checkpoint(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         dir: &str,
     ) -> Result<(), Refusal> {
         let not_applied = proto::Effect::NotApplied;
@@ -136,7 +137,8 @@ impl Maintenance {
             let why = "this node is not a member of a cluster yet: there is nothing to copy";
             return Err(refusal(why));
         }
-        let ticket = cx.admit(arrival)?;
+        cx.admit(ticket)?;
+        let ticket = Rc::clone(ticket);
         cx.replica.machine_mut().freeze();
         let through = cx.replica.machine().applied().0;
         let by = cx.logged_name(ticket.caller());
@@ -165,23 +167,18 @@ impl Maintenance {
     }
 
     /// ADMIN compact arrived.
-    pub fn compact(&mut self, cx: &mut Context, arrival: &Arrival, (start, end): (&[u8], &[u8])) {
+    pub fn compact(&mut self, cx: &mut Context, ticket: &Ticket, (start, end): (&[u8], &[u8])) {
         cx.replica.machine_mut().compact(start, (!end.is_empty()).then_some(end));
         log::info!("compaction: requested by an operator");
         if start.is_empty() && end.is_empty() {
             cx.replica.purge_log(cx.now, &mut cx.out);
         }
-        cx.reply_unadmitted(arrival, commands::done(cx));
+        cx.finish(ticket, commands::done(cx));
         cx.replica.machine_mut().maintain(cx.now, false);
     }
 
     /// ADMIN verify arrived.
-    pub fn verify(
-        &mut self,
-        cx: &mut Context,
-        arrival: &Arrival,
-        rate: u64,
-    ) -> Result<(), Refusal> {
+    pub fn verify(&mut self, cx: &mut Context, ticket: &Ticket, rate: u64) -> Result<(), Refusal> {
         let not_applied = proto::Effect::NotApplied;
         if self.verify.as_ref().is_some_and(is_running) {
             let message = "a check of all files is already running; STATUS reports its progress";
@@ -195,7 +192,7 @@ impl Maintenance {
         let status = Rc::new(RefCell::new(VerifyStatus { done: false, rate, ms: 0, report }));
         self.verify = Some(Rc::clone(&status));
         tasks::spawn(cx, check_files(Box::new(scrub), status));
-        cx.reply_unadmitted(arrival, commands::done(cx));
+        cx.finish(ticket, commands::done(cx));
         Ok(())
     }
 }

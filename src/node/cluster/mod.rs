@@ -1,24 +1,21 @@
 //! [`Cluster`]: forming a cluster, and the commands of operators: members, leadership, regions,
 //! checkpoints, and checks of all files.
 
-use crate::Admin;
 use crate::PeerFacts;
 use crate::identity::Claim;
 use crate::replica::apply::Applied;
 use crate::requests::Requests;
-use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::{Feature, features};
+use crate::requests::table::Ticket;
 use crate::requests::writes::commands::{change_users, invalid_change, trim_history};
 use backup::Backups;
-use beachdb_base::Nanos;
 use beachdb_base::access::{AccessEntry, AccessError, Secret};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::query::Query;
 use beachdb_base::region::{KeysChange, Region};
 use beachdb_proto::Refusal;
 use beachdb_proto::{AdminRequest, RegionRequest};
-use beachdb_raft::Change;
 use claims::Claims;
 use comparison::Comparison;
 use formation::Formation;
@@ -85,15 +82,15 @@ features! {
 pub(crate) fn admit_change(
     cx: &mut Context,
     requests: &mut Requests,
-    arrival: &Arrival,
+    ticket: &Ticket,
     change: Result<AccessEntry, AccessError>,
 ) -> Result<(), Refusal> {
     match change.map_err(|error| invalid_change(&error))? {
-        AccessEntry::Roster(change) => members::request(cx, requests, arrival, &change),
-        AccessEntry::Change(change) => change_users(cx, requests.writes_mut(), arrival, &change),
+        AccessEntry::Roster(change) => members::request(cx, requests, ticket, &change),
+        AccessEntry::Change(change) => change_users(cx, &mut requests.writes, ticket, &change),
         AccessEntry::TokenUse(token) => {
             let entry = WriteBatch::access(Secret(&token.encode()));
-            requests.writes_mut().admit_own(cx, arrival, &entry)
+            requests.writes.admit_own(cx, ticket, &entry)
         }
     }
 }
@@ -104,24 +101,24 @@ impl Cluster {
         &mut self,
         cx: &mut Context,
         requests: &mut Requests,
-        arrival: &Arrival,
+        ticket: &Ticket,
         request: AdminRequest<'_>,
     ) -> Result<(), Refusal> {
         let Self { members, transfers, maintenance, .. } = self;
         match request {
             AdminRequest::Add { node, peer_address } => {
-                members.probe(cx, arrival, node, peer_address, Purpose::Add)?
+                members.probe(cx, ticket, node, peer_address, Purpose::Add)?
             }
-            AdminRequest::Promote(node) => members::promote(cx, requests, arrival, node)?,
-            AdminRequest::Remove(node) => members::remove(cx, requests, arrival, node)?,
-            AdminRequest::Transfer(to) => transfers.begin(cx, requests, arrival, to)?,
+            AdminRequest::Promote(node) => members::promote(cx, requests, ticket, node)?,
+            AdminRequest::Remove(node) => members::remove(cx, requests, ticket, node)?,
+            AdminRequest::Transfer(to) => transfers.begin(cx, requests, ticket, to)?,
             AdminRequest::TrimHistory(floor) => {
-                trim_history(cx, requests.writes_mut(), arrival, floor)?
+                trim_history(cx, &mut requests.writes, ticket, floor)?
             }
-            AdminRequest::Checkpoint { dir } => maintenance.checkpoint(cx, arrival, dir)?,
-            AdminRequest::Verify { rate } => maintenance.verify(cx, arrival, rate)?,
-            AdminRequest::Compact { start, end } => maintenance.compact(cx, arrival, (start, end)),
-            AdminRequest::Region(request) => self.region_request(cx, requests, arrival, request)?,
+            AdminRequest::Checkpoint { dir } => maintenance.checkpoint(cx, ticket, dir)?,
+            AdminRequest::Verify { rate } => maintenance.verify(cx, ticket, rate)?,
+            AdminRequest::Compact { start, end } => maintenance.compact(cx, ticket, (start, end)),
+            AdminRequest::Region(request) => self.region_request(cx, requests, ticket, request)?,
             AdminRequest::Access(_) | AdminRequest::Disconnect(_) => {
                 unreachable!("it has another owner")
             }
@@ -134,33 +131,14 @@ impl Cluster {
         &mut self,
         cx: &mut Context,
         requests: &Requests,
-        arrival: &Arrival,
+        ticket: &Ticket,
         query: Query,
     ) -> Result<(), Refusal> {
         match query {
             Query::Replacement { node, peer_address } => {
-                self.members.probe(cx, arrival, node, &peer_address, Purpose::Report)
+                self.members.probe(cx, ticket, node, &peer_address, Purpose::Report)
             }
-            query => self.queries.admit(cx, requests, arrival, query),
-        }
-    }
-
-    /// The same for the command of a driver.
-    pub fn command(
-        &mut self,
-        cx: &mut Context,
-        requests: &mut Requests,
-        arrival: &Arrival,
-        command: Admin,
-    ) -> Result<(), Refusal> {
-        match command {
-            Admin::AddLearner(member) => {
-                commands::check_leader(cx, requests)?;
-                members::command(cx, requests, arrival, Change::AddLearner(member))
-            }
-            Admin::Promote(node) => members::promote(cx, requests, arrival, node),
-            Admin::Remove(node) => members::remove(cx, requests, arrival, node),
-            Admin::Transfer(to) => self.transfers.begin(cx, requests, arrival, to),
+            query => self.queries.admit(cx, requests, ticket, query),
         }
     }
 
@@ -182,27 +160,27 @@ impl Cluster {
         &mut self,
         cx: &mut Context,
         requests: &mut Requests,
-        arrival: &Arrival,
+        ticket: &Ticket,
         request: RegionRequest<'_>,
     ) -> Result<(), Refusal> {
         let Self { splits, maintenance, hosting, .. } = self;
         let change = match request {
             RegionRequest::CheckSplit(key) => {
-                return splits.begin_split(cx, requests, maintenance, arrival, key, None);
+                return splits.begin_split(cx, requests, maintenance, ticket, key, None);
             }
             RegionRequest::Split { key, child, leader } => {
                 return splits.begin_split(
                     cx,
                     requests,
                     maintenance,
-                    arrival,
+                    ticket,
                     key,
                     Some((child, leader)),
                 );
             }
-            RegionRequest::Host(region) => return hosting.host(cx, arrival, region),
+            RegionRequest::Host(region) => return hosting.host(cx, ticket, region),
             RegionRequest::Drop(incarnation) => {
-                return hosting.drop_replica(cx, arrival, incarnation);
+                return hosting.drop_replica(cx, ticket, incarnation);
             }
             RegionRequest::Reserve(above) => KeysChange::Reserve(above),
             RegionRequest::Locate(record) => KeysChange::Locate(
@@ -210,15 +188,18 @@ impl Cluster {
             ),
         };
         // These two need no preparation, so they are writes like any other.
-        requests.writes_mut().admit_own(cx, arrival, &WriteBatch::keys(&change))
+        requests.writes.admit_own(cx, ticket, &WriteBatch::keys(&change))
     }
 
-    /// Continues the formation, splits, and changes of members that wait.
+    /// Lets each feature do the work that is due, and ask for its next turn. The record comes last,
+    /// because the others may change the state.
     pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests) {
         self.splits.end_turn(cx, requests, &self.maintenance);
         self.formation.end_turn(cx, requests);
         self.members.end_turn(cx, requests);
-        self.removals.follow_members(cx);
+        self.inquiry.end_turn(cx);
+        self.listed.end_turn(cx);
+        self.removals.end_turn(cx);
         self.comparison.end_turn(cx);
         self.record.end_turn(cx);
     }

@@ -5,10 +5,12 @@
 
 use super::backup::value;
 use crate::requests::Requests;
-use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::reads::pager::Pager;
+use crate::requests::table::Slot;
+use crate::requests::table::Ticket;
 use crate::requests::tasks::{self, with};
 use beachdb_base::query::Query;
 use beachdb_base::usage::UsageCursor;
@@ -35,24 +37,24 @@ impl Queries {
         &mut self,
         cx: &mut Context,
         requests: &Requests,
-        arrival: &Arrival,
+        ticket: &Ticket,
         query: Query,
     ) -> Result<(), Refusal> {
         let json = match query {
-            Query::Usage { from, end } => return self.read_page(cx, arrival, from, &end),
+            Query::Usage { from, end } => return self.read_page(cx, ticket, from, &end),
             Query::Replacement { .. } => unreachable!("it has another owner"),
             Query::Timeline(seq) => serde_json::to_vec(&cx.replica.timeline(seq, cx.now)),
-            Query::Written => serde_json::to_vec(&written(cx, requests, arrival)),
+            Query::Written => serde_json::to_vec(&written(cx, requests, ticket)),
         };
         let json = json.expect("the document has string keys");
-        cx.reply_unadmitted(arrival, value(json.into(), cx.replica.machine().last_seq()));
+        cx.finish(ticket, value(json.into(), cx.replica.machine().last_seq()));
         Ok(())
     }
 
     fn read_page(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         mut from: UsageCursor,
         end: &[u8],
     ) -> Result<(), Refusal> {
@@ -60,7 +62,8 @@ impl Queries {
             let message = "this node is measuring keys for other clients; retry";
             return Err(cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message));
         }
-        let ticket = cx.admit(arrival)?;
+        cx.admit(ticket)?;
+        let ticket = Rc::clone(ticket);
 
         // A page stays on one side of the reserved keys.
         let mut pager = Pager::of_range(&from.key, (!end.is_empty()).then_some(end), false);
@@ -91,15 +94,15 @@ impl Queries {
 
 /// The written bytes that the sender may see, by user name. The empty name stands for clients
 /// without a login, and for deleted users and replaced tokens.
-fn written<'a>(cx: &'a Context, requests: &Requests, arrival: &Arrival) -> BTreeMap<&'a str, u64> {
+fn written<'a>(cx: &'a Context, requests: &Requests, ticket: &Slot) -> BTreeMap<&'a str, u64> {
     let mut by_name = BTreeMap::new();
-    for (id, bytes) in requests.writes().written() {
+    for (id, bytes) in requests.writes.written() {
         let user = cx.replica.rows().users().of_id(id.0);
         *by_name.entry(user.map_or("", |known| &known.user.name)).or_default() += bytes;
     }
 
     if cx.replica.requires_login() {
-        let sender = cx.user_of(arrival.caller());
+        let sender = cx.user_of(ticket.caller());
         by_name.retain(|name, _| sender.is_some_and(|user| user.admin || user.name == *name));
     }
     by_name

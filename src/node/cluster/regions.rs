@@ -8,10 +8,10 @@
 use super::commands::refusal;
 use super::commands::{self, busy};
 use crate::replica::disk::region_dirs::{self, HomeError};
-use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::table::State;
+use crate::requests::table::Ticket;
 use crate::requests::tasks::{self, with};
 use crate::{Action, FatalError, Identity};
 use beachdb_base::RegionId;
@@ -36,7 +36,7 @@ impl Hosting {
     pub fn host(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         region: RegionId,
     ) -> Result<(), Refusal> {
         // An empty replica would take the place of the child that this node is about to create.
@@ -69,7 +69,7 @@ impl Hosting {
         identity.check_settings().map_err(|error| refusal(error.to_string()))?;
         let disk = cx.replica.env().disk.clone();
         let root = cx.replica.config().root().to_path_buf();
-        self.submit(cx, arrival, move || {
+        self.submit(cx, ticket, move || {
             let is_further = region_dirs::host(&*disk, &root, region, identity)?;
             Ok(is_further.then_some(Action::StartRegion(region)))
         })
@@ -79,7 +79,7 @@ impl Hosting {
     pub fn drop_replica(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         incarnation: u64,
     ) -> Result<(), Refusal> {
         let identity = cx.replica.identity().clone();
@@ -111,7 +111,7 @@ impl Hosting {
         }
         let disk = cx.replica.env().disk.clone();
         let dir = cx.replica.config().dir.clone();
-        self.submit(cx, arrival, move || {
+        self.submit(cx, ticket, move || {
             region_dirs::mark_removed(&*disk, &dir, identity)?;
             Ok(Some(Action::Removed))
         })
@@ -120,13 +120,14 @@ impl Hosting {
     fn submit(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         job: impl FnOnce() -> Hosted + Send + 'static,
     ) -> Result<(), Refusal> {
         if self.is_busy.get() {
             return Err(busy(cx, "this node is creating or removing another replica"));
         }
-        let ticket = cx.admit(arrival)?;
+        cx.admit(ticket)?;
+        let ticket = Rc::clone(ticket);
         ticket.set_state(State::Started);
         ticket.late_message.set(Some("the deadline passed, but the command continues".into()));
         self.is_busy.set(true);

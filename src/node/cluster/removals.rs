@@ -64,8 +64,17 @@ impl Removals {
         self.former.replicas()
     }
 
+    /// Sends the notices that are due.
+    pub fn end_turn(&mut self, cx: &mut Context) {
+        self.follow_members(cx);
+        if self.next_notice.is_some_and(|at| at <= cx.now) {
+            self.send_notices(cx);
+        }
+        cx.wake_at(self.next_notice.unwrap_or(Nanos::MAX));
+    }
+
     /// Records the applied changes of the members, even as part of a snapshot.
-    pub fn follow_members(&mut self, cx: &mut Context) {
+    fn follow_members(&mut self, cx: &mut Context) {
         if let Some(record) = cx.replica.follow_voters() {
             note::write_later(&cx.replica, record);
         }
@@ -216,14 +225,7 @@ fn is_replaced(cx: &Context) -> bool {
 }
 
 impl Feature for Removals {
-    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
-        self.next_notice
-    }
-
     fn tick(&mut self, cx: &mut Context) {
-        if self.next_notice.is_some_and(|at| at <= cx.now) {
-            self.send_notices(cx);
-        }
         if is_replaced(cx) {
             let removal = Removal { at: cx.replica.membership_index(), members: None };
             cx.replica.lifecycle_mut().removed(removal);

@@ -2,7 +2,7 @@
 //! step](crate::replica::apply::split) executes it.
 //!
 //! ```text
-//!  any node:    room in the process, free space ─▶ job: can sstables get hard links?
+//!  any node:    the limits of the process, free space ─▶ job: can sstables get hard links?
 //!  the leader:  check the members ─▶ search the child's keys for those of transactions
 //!               ─▶ flush ─▶ hold new writes, apply earlier ones ─▶ check again ─▶ propose
 //! ```
@@ -29,11 +29,12 @@ use crate::identity::is_cluster_id;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;
 use crate::requests::Requests;
-use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
+use crate::requests::reads::snapshot::Snapshot;
+use crate::requests::table::Slot;
 use crate::requests::table::Ticket;
-use crate::requests::tasks::Promise;
+use crate::requests::tasks::{self, Promise, with};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
@@ -42,13 +43,13 @@ use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, RegionId, SequenceNumber,
     Term,
 };
-use beachdb_env::{IoResult, Lane};
+use beachdb_env::Lane;
 use beachdb_proto::{ErrorCode, Opcode, Response, text};
 use beachdb_proto::{Refusal, Reply};
 use beachdb_raft as raft;
 use beachdb_raft::LogView;
-use beachdb_store::kv::Machine;
-use beachdb_store::kv::{Lookup, ReadFault, SliceRange, VersionedSlice};
+use beachdb_store::kv::{Lookup, SliceRange};
+use std::rc::Rc;
 
 /// A refusal shows at most this many bytes of a key, so that their escapes fit into an error
 /// message.
@@ -61,89 +62,76 @@ struct SplitRequest {
     key: Vec<u8>,
     /// The child and its first leader; `None` for a check.
     child: Option<(RegionId, NodeId)>,
-    /// The term in which this node leads, and the pinned snapshot that it searches.
-    leads: Option<(Term, SequenceNumber)>,
-    /// Most keys in the next slice of the search.
-    slice_keys: usize,
+    /// The term in which this node leads.
+    leads: Option<Term>,
     stage: Stage,
 }
 
 #[derive(Debug)]
 enum Stage {
-    Probing(Promise<IoResult<()>>),
-    /// The search continues before this key. An empty one is after all keys.
-    Searching(Vec<u8>),
-    /// A job reads the slice before this key.
-    Reading(Promise<Result<VersionedSlice, ReadFault>>, Vec<u8>),
+    Checking(Promise<Result<(), Refusal>>),
     /// Until everything up to this entry is durable.
     Flushing(LogIndex),
     /// Until this entry is applied. New writes are held.
     Applying(LogIndex),
 }
 
-impl SplitRequest {
-    /// When the request needs the next turn.
-    fn next_wakeup(&self, applied: LogIndex) -> Nanos {
-        match self.stage {
-            // A turn applies entries after `end_turn`, so the split needs another turn.
-            Stage::Applying(last) if last <= applied => Nanos::ZERO,
-            Stage::Searching(_) => Nanos::ZERO,
-            Stage::Probing(_) | Stage::Reading(..) | Stage::Flushing(_) | Stage::Applying(_) => {
-                self.ticket.deadline
-            }
-        }
-    }
+/// Checks that the sstables can get hard links. A leader also searches the keys from `key` on.
+async fn check_data(ticket: Ticket, key: Vec<u8>, leads: bool) -> Result<(), Refusal> {
+    let (probe, node, snapshot) = with(|cx| {
+        cx.tasks.running().ticket = Some(Rc::clone(&ticket));
+        let (disk, config) = (cx.replica.env().disk.clone(), cx.replica.config());
+        let (root, dir) = (config.root().to_path_buf(), config.dir.clone());
+        let own = cx.replica.rows().regions().own().id;
+        let probe = move || probe_links(&*disk, &root, &dir, own);
+        (probe, cx.replica.identity().node_id, leads.then(|| Snapshot::pin_present(cx)))
+    });
+    tasks::job(Lane::Maintenance, probe).await.map_err(|error| {
+        refusal(format!(
+            "node {node} cannot link its tables into the directory of a new region ({error}); \
+             engine/ and regions/ must be on one file system with free space"
+        ))
+    })?;
 
-    /// Takes the result of the probe, or of a job of the search, if that is done.
-    fn take_result(&mut self, cx: &mut Context) -> Result<(), Refusal> {
-        let resume = match &self.stage {
-            Stage::Probing(job) if let Some(probed) = job.take() => {
-                probed.map_err(|error| {
-                    refusal(format!(
-                        "node {} cannot link its tables into the directory of a new region \
-                         ({error}); engine/ and regions/ must be on one file system with free space",
-                        cx.replica.identity().node_id
-                    ))
-                })?;
-                // Without a history there has been no transaction.
-                let searches = self.leads.is_some() && cx.replica.rows().floor().is_some();
-                searches.then(|| cx.replica.rows().regions().range().end.clone())
-            }
-            Stage::Reading(job, _) if let Some(slice) = job.take() => self.searched(slice)?,
-            _ => return Ok(()),
+    // Without a history there has been no transaction.
+    match snapshot.filter(|_| with(|cx| cx.replica.rows().floor().is_some())) {
+        Some(snapshot) => search_txn_keys(&ticket, &key, snapshot).await,
+        None => Ok(()),
+    }
+}
+
+/// Refuses a split if a transaction has last written a key from `start` on.
+async fn search_txn_keys(ticket: &Slot, start: &[u8], snapshot: Snapshot) -> Result<(), Refusal> {
+    // An empty end is after all keys.
+    let mut end = with(|cx| cx.replica.rows().regions().range().end.clone());
+    let mut limit = MAX_SCAN_ENTRIES;
+    loop {
+        let range = SliceRange {
+            start,
+            end: Some(&end[..]).filter(|end| !end.is_empty()),
+            limit,
+            max_bytes: MAX_SCAN_BYTES,
+            keys_only: true,
+            reverse: true,
+            at: snapshot.0,
+            cached: 0,
         };
-        self.advance(cx.replica.machine_mut(), resume);
-        Ok(())
-    }
-
-    /// Takes a slice of the search. Returns the end of the next one, if the search continues.
-    fn searched(
-        &mut self,
-        slice: Result<VersionedSlice, ReadFault>,
-    ) -> Result<Option<Vec<u8>>, Refusal> {
-        match slice {
-            Ok(slice) if slice.has_txn_keys => match (&slice.entries[..], &self.stage) {
-                // A slice does not record which of its keys it is, so half of it is read again.
-                ([_, _, ..], Stage::Searching(end) | Stage::Reading(_, end)) => {
-                    self.slice_keys = slice.entries.len() / 2;
-                    Ok(Some(end.clone()))
-                }
-                (entries, _) => Err(written_by_txn(&entries[0].key)),
-            },
-            Ok(slice) => Ok(slice.resume),
-            Err(fault) => Err(self.ticket.refusal(ErrorCode::ReadError, fault.to_string())),
-        }
-    }
-
-    /// Continues the search at `resume`. Without one, it starts the flush.
-    fn advance(&mut self, machine: &mut Machine, resume: Option<Vec<u8>>) {
-        self.stage = match resume {
-            Some(key) => Stage::Searching(key),
-            None => {
-                machine.freeze();
-                Stage::Flushing(machine.applied().0)
-            }
+        let slice = match with(|cx| cx.replica.machine().scan_versioned(&range)) {
+            Ok(Lookup::Ready(slice)) => Ok(slice),
+            Ok(Lookup::Disk(read)) => tasks::job(Lane::Read, read).await,
+            Err(fault) => Err(fault),
         };
+        let slice =
+            slice.map_err(|fault| ticket.refusal(ErrorCode::ReadError, fault.to_string()))?;
+
+        match (slice.has_txn_keys, &slice.entries[..], slice.resume) {
+            // A slice does not record which of its keys it is, so half of it is read again.
+            (true, [_, _, ..], _) => limit = slice.entries.len() / 2,
+            (true, entries, _) => return Err(written_by_txn(&entries[0].key)),
+            (false, _, Some(resume)) => end = resume,
+            (false, _, None) => return Ok(()),
+        }
+        tasks::sleep(Nanos::ZERO).await;
     }
 }
 
@@ -174,13 +162,13 @@ impl Splits {
         cx: &mut Context,
         requests: &Requests,
         maintenance: &Maintenance,
-        arrival: &Arrival,
+        ticket: &Ticket,
         key: &[u8],
         child: Option<(RegionId, NodeId)>,
     ) -> Result<(), Refusal> {
         let leads = cx.replica.leads();
         if child.is_some() && !leads {
-            return Err(cx.no_leader(arrival.opcode));
+            return Err(cx.no_leader(ticket.opcode));
         }
         if self.request.is_some() || !cx.replica.has_caught_up() {
             return Err(not_now(cx, "this node is busy with another split, or with its replay"));
@@ -194,19 +182,13 @@ impl Splits {
             let next = (highest.unwrap_or(RegionId::FIRST).next(), NodeId::ZERO);
             describe(cx, key, child.unwrap_or(next))?;
         }
-        let ticket = cx.admit(arrival)?;
-        let leads = leads.then(|| (cx.replica.raft().term(), cx.replica.machine_mut().snapshot()));
-        cx.replica.apply.split.watch(Some(key.to_vec()));
-        let disk = cx.replica.env().disk.clone();
-        let own = cx.replica.rows().regions().own().id;
-        let root = cx.replica.config().root().to_path_buf();
-        let dir = cx.replica.config().dir.clone();
-        let probe = move || probe_links(&*disk, &root, &dir, own);
-        let job = Promise::spawn(cx, Lane::Maintenance, probe);
-        let stage = Stage::Probing(job);
-        let key = key.to_vec();
-        let slice_keys = MAX_SCAN_ENTRIES;
-        self.request = Some(SplitRequest { ticket, key, child, leads, slice_keys, stage });
+        cx.admit(ticket)?;
+        let (ticket, key) = (Rc::clone(ticket), key.to_vec());
+        cx.replica.apply.split.watch(Some(key.clone()));
+        let stage =
+            Stage::Checking(Promise::spawn(cx, check_data(Rc::clone(&ticket), key.clone(), leads)));
+        let leads = leads.then(|| cx.replica.raft().term());
+        self.request = Some(SplitRequest { ticket, key, child, leads, stage });
         Ok(())
     }
 
@@ -222,12 +204,12 @@ impl Splits {
         }
 
         // Release the hold first, because `check_members` would mistake it for a leader change.
-        requests.writes_mut().hold_for_split(false);
+        requests.writes.hold_for_split(false);
         match self.step_split(cx, requests, maintenance) {
             Ok(None) => {
                 let is_applying =
                     matches!(self.request, Some(SplitRequest { stage: Stage::Applying(_), .. }));
-                requests.writes_mut().hold_for_split(is_applying);
+                requests.writes.hold_for_split(is_applying);
             }
             Ok(Some(change)) => {
                 let Some(ticket) = self.take_split(cx) else { return };
@@ -247,7 +229,7 @@ impl Splits {
         maintenance: &Maintenance,
     ) -> Result<Option<KeysChange>, Refusal> {
         let Some(split) = &mut self.request else { return Ok(None) };
-        let still_leads = |(term, _)| cx.replica.leads() && cx.replica.raft().term() == term;
+        let still_leads = |term| cx.replica.leads() && cx.replica.raft().term() == term;
         if cx.replica.phase() != Phase::Running {
             return Err(cx.refuse_stopping(Opcode::Admin));
         } else if !split.leads.is_none_or(still_leads) {
@@ -257,38 +239,19 @@ impl Splits {
             return Ok(None);
         }
 
-        split.take_result(cx)?;
-        match (&split.stage, split.leads, split.child) {
-            (Stage::Searching(end), Some((_, at)), _) => {
-                let range = SliceRange {
-                    start: &split.key,
-                    end: Some(&end[..]).filter(|end| !end.is_empty()),
-                    limit: split.slice_keys,
-                    max_bytes: MAX_SCAN_BYTES,
-                    keys_only: true,
-                    reverse: true,
-                    at,
-                    cached: 0,
-                };
-                let slice = match cx.replica.machine().scan_versioned(&range) {
-                    Ok(Lookup::Disk(read)) => {
-                        let job = Promise::spawn(cx, Lane::Read, read);
-                        split.stage = Stage::Reading(job, end.clone());
-                        return Ok(None);
-                    }
-                    Ok(Lookup::Ready(slice)) => Ok(slice),
-                    Err(fault) => Err(fault),
-                };
-                let resume = split.searched(slice)?;
-                split.advance(cx.replica.machine_mut(), resume);
-                if matches!(split.stage, Stage::Flushing(_)) {
-                    // If there is nothing to flush, no job will cause another turn.
-                    return self.step_split(cx, requests, maintenance);
-                }
+        match (&split.stage, split.child) {
+            (Stage::Checking(check), _) => {
+                let Some(checked) = check.take() else { return Ok(None) };
+                checked?;
+                cx.replica.machine_mut().freeze();
+                cx.replica.machine_mut().maintain(cx.now, false);
+                split.stage = Stage::Flushing(cx.replica.machine().applied().0);
+                // If there is nothing to flush, no job will cause another turn.
+                return self.step_split(cx, requests, maintenance);
             }
-            (Stage::Flushing(through), ..)
+            (Stage::Flushing(through), _)
                 if cx.replica.machine().flushed_applied().0 < *through => {}
-            (Stage::Flushing(_), _, None) => {
+            (Stage::Flushing(_), None) => {
                 let (kept, all) = cx.replica.machine().pin_tables().bytes_before(&split.key);
                 let index = cx.replica.machine().applied().0;
                 self.end_split(
@@ -300,13 +263,11 @@ impl Splits {
                     },
                 );
             }
-            (Stage::Flushing(_), _, Some(_)) => {
+            (Stage::Flushing(_), Some(_)) => {
                 split.stage = Stage::Applying(cx.replica.log().last().0);
                 return self.step_split(cx, requests, maintenance);
             }
-            (Stage::Applying(last), _, Some(child))
-                if cx.replica.machine().applied().0 >= *last =>
-            {
+            (Stage::Applying(last), Some(child)) if cx.replica.machine().applied().0 >= *last => {
                 let key = split.key.clone();
                 check_admin_again(cx, requests, &split.ticket)?;
                 check_node(cx, &key)?;
@@ -329,20 +290,12 @@ impl Splits {
     }
 
     fn take_split(&mut self, cx: &mut Context) -> Option<Ticket> {
-        let SplitRequest { ticket, leads, .. } = self.request.take()?;
         cx.replica.apply.split.watch(None);
-        if let Some((_, snapshot)) = leads {
-            cx.replica.machine_mut().release_snapshot(snapshot);
-        }
-        Some(ticket)
+        Some(self.request.take()?.ticket)
     }
 }
 
-impl Feature for Splits {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        self.request.as_ref().map(|split| split.next_wakeup(cx.replica.machine().applied().0))
-    }
-}
+impl Feature for Splits {}
 
 /// Every member must be able to create its replica of the child soon.
 fn check_members(
@@ -363,7 +316,7 @@ fn check_members(
         format!("node {} is not connected, or has not caught up", late.replica.node)
     } else if status.membership_index > cx.replica.machine().applied().0 {
         "the members are changing".to_owned()
-    } else if status.transfer.is_some() || requests.writes().are_held(cx) {
+    } else if status.transfer.is_some() || requests.writes.are_held(cx) {
         "the leader is changing".to_owned()
     } else if !cx.replica.sender.status(Nanos::ZERO).is_empty() {
         "the leader is sending a snapshot".to_owned()

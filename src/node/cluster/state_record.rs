@@ -28,7 +28,7 @@ impl StateRecord {
     pub fn end_turn(&mut self, cx: &mut Context) {
         let is_retry = self.retry_at.get().is_some_and(|at| at <= cx.now);
         if !cx.replica.lifecycle_mut().take_change() && !is_retry {
-            return;
+            return cx.wake_at(self.retry_at.get().unwrap_or(Nanos::MAX));
         }
         let file = cx.replica.lifecycle().record(cx.replica.identity().clone());
         let disk = cx.replica.env().disk.clone();
@@ -66,8 +66,4 @@ fn write(disk: &dyn Disk, dir: &Path, file: &IdentityFile) -> Result<(), Identit
     file.write(disk, dir)
 }
 
-impl Feature for StateRecord {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        if cx.replica.lifecycle().has_changed() { Some(Nanos::ZERO) } else { self.retry_at.get() }
-    }
-}
+impl Feature for StateRecord {}

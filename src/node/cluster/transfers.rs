@@ -10,7 +10,6 @@ use super::commands;
 use super::commands::{busy, check_leader};
 use crate::replica::Phase;
 use crate::requests::Requests;
-use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership::next_successor;
@@ -22,6 +21,7 @@ use beachdb_proto::Refusal;
 use beachdb_proto::Reply;
 use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode};
 use beachdb_raft::{self as raft};
+use std::rc::Rc;
 
 /// A transfer of leadership that is in progress.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Transfers {
         &mut self,
         cx: &mut Context,
         requests: &mut Requests,
-        arrival: &Arrival,
+        ticket: &Ticket,
         to: Option<NodeId>,
     ) -> Result<(), Refusal> {
         check_leader(cx, requests)?;
@@ -59,7 +59,8 @@ impl Transfers {
             return Err(busy(cx, "a leadership transfer is already in progress"));
         }
 
-        let ticket = cx.admit(arrival)?;
+        cx.admit(ticket)?;
+        let ticket = Rc::clone(ticket);
         match requests.step_raft(cx, raft::Event::Transfer(to)) {
             Err(refusal) => {
                 let refused = propose_refused(cx, Opcode::Admin, &refusal);

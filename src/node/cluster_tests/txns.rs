@@ -132,7 +132,7 @@ fn versions_come_with_a_snapshot() {
     cluster.run_until(20_000, |c| c.installed(follower) == 1);
     cluster.pass(3_000);
     assert_eq!(cluster.txn_keys(follower), model.keys);
-    cluster.admin(leader, crate::Admin::Transfer(Some(NodeId(follower)))).unwrap();
+    cluster.admin(leader, Admin::Transfer(Some(NodeId(follower)))).unwrap();
     cluster.run_until(5_000, |c| c.leaders() == [follower]);
     cluster.run_txns(&mut source, &mut model, 60);
     cluster.same_state();

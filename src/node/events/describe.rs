@@ -25,8 +25,8 @@ pub(super) fn of(replica: &Replica, subject: Subject) -> Description {
                 states.iter().any(|it| matches!(*it, "waiting for space" | "failed"))
             };
             let reserve = replica.config().reserve_bytes;
-            let room_bytes = replica.space.free_bytes().map(|free| free.saturating_sub(reserve));
-            Description::Stats { table_bytes, room_bytes, is_compacting, is_stuck }
+            let spare_bytes = replica.space.free_bytes().map(|free| free.saturating_sub(reserve));
+            Description::Stats { table_bytes, spare_bytes, is_compacting, is_stuck }
         }
         Subject::Members => {
             let roster = replica.rows().roster().entries().map(|(node, entry)| RosterLine {

@@ -8,11 +8,11 @@ use crate::identity::{Claim, IdentityFile};
 use crate::replica::Phase;
 use crate::replica::handshake::{self, Call, HelloExtensions, Receiver};
 use crate::replica::lifecycle::Cause;
-use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::context::Context;
 use crate::requests::leadership;
+use crate::requests::table::Slot;
 use crate::{
     CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus, Neighbors,
     NodeConfig, RegionVersion, Stats, Status, Tuning,
@@ -391,8 +391,9 @@ impl Node {
 
     /// Checks the rights for a command that the driver answers without the node.
     pub fn authorize(&mut self, conn: u64, command: &Command<'_>) -> Result<(), Refusal> {
-        let arrival = Arrival::new(conn, self.cx.identify(conn, command.user), command);
-        access::check(&mut self.cx, &arrival, command)
+        let user = self.cx.identify(conn, command.user);
+        let slot = Slot::of_command(self.cx.now, conn, user, command);
+        access::check(&mut self.cx, &slot, command)
     }
 
     /// Reports that this connection has a call of the user with this [id](Account::id). This ends
@@ -467,8 +468,8 @@ impl Node {
         cx.admission.reply_memory.is_full(&cx.replica.config().request_memory)
     }
 
-    /// The result of a read is not sent, because the driver has no room for it: its client receives
-    /// `BUSY`.
+    /// The result of a read is not sent, because the driver has no memory for it: its client
+    /// receives `BUSY`.
     pub fn read_refused(&mut self, opcode: proto::Opcode) {
         self.cx.admission.read_refused(opcode);
     }

@@ -3,11 +3,9 @@
 
 use super::Node;
 use crate::replica::Phase;
-use crate::requests::admission::Arrival;
 use crate::requests::reads::disk;
 use crate::{Action, Event};
 use beachdb_base::Nanos;
-use beachdb_proto::Opcode;
 use beachdb_proto::{Command, Operation};
 use beachdb_raft::{self as raft};
 
@@ -19,7 +17,7 @@ pub(super) fn wakeups(node: &Node) -> [Option<Nanos>; 4] {
         data_dir.suspect_until(),
         data_dir.hands_over().then(|| cx.replica.raft().next_deadline()),
         cx.leadership.until().filter(|_| data_dir.hands_over()),
-        node.requests.next_wakeup_in_doubt(cx),
+        node.requests.next_wakeup(cx),
     ]
 }
 
@@ -48,10 +46,6 @@ pub(super) fn route(node: &mut Node, event: Event) {
     let Node { cx, requests, .. } = node;
     let hands_over = cx.replica.space.data_dir.hands_over();
     match event {
-        Event::Admin { origin, deadline, .. } => {
-            let arrival = Arrival::of_command(cx.now, origin, deadline);
-            cx.reply_unadmitted(&arrival, cx.refuse_in_doubt(Opcode::Admin));
-        }
         Event::Certificate { conn, names } => cx.access.certificate(conn, names),
         Event::ConnectionClosed { conn } => node.connection_closed(conn),
         Event::EndWait(origin) => _ = requests.watches.end_wait(cx.now, origin),

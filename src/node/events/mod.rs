@@ -8,26 +8,21 @@ use crate::replica::Stored;
 use crate::replica::jobs::Done;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
-use crate::requests::admission::Arrival;
 use crate::requests::admission::regions;
-use crate::requests::admission::{access, hello};
 use crate::requests::context::Context;
 use crate::requests::reads::disk;
 use crate::requests::tasks::{self, TaskJob};
-use crate::requests::{barrier, leadership};
 use crate::types::{Event, FatalError};
 use crate::{CertificateExpiry, NodeConfig};
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::{Completion, Env, LockGuard};
-use beachdb_proto::Command;
-use beachdb_proto::{AdminRequest, Effect, ErrorCode, Opcode, Response};
-use beachdb_proto::{Operation, Refusal, Reply};
 use beachdb_raft as raft;
 use beachdb_raft::Entry;
 use beachdb_raft::LogView;
 use beachdb_raft::Message;
 use beachdb_raft::message::Body;
 
+mod commands;
 mod describe;
 mod driver;
 mod lost_directory;
@@ -84,78 +79,6 @@ impl Node {
             certificates: CertificateExpiry::new(),
             _lock: lock,
         }
-    }
-
-    /// Handles a command of the connection `conn`, and appends what follows to `out`.
-    pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Action>) {
-        self.step(now, out, |node| {
-            let arrival = Arrival::new(conn, node.cx.identify(conn, command.user), &command);
-            let Err(refusal) = node.answer_or_admit(&arrival, command) else { return Ok(()) };
-
-            // An operator's command waits for other commands, which is no sign of overload.
-            let cx = &mut node.cx;
-            if refusal.error.code == ErrorCode::Busy && arrival.opcode != Opcode::Admin {
-                let queued = cx.admission.queue().requests;
-                cx.admission.overload.refused(cx.now, queued, cx.replica.trace_mut());
-            }
-            cx.reply_unadmitted(&arrival, refusal);
-            Ok(())
-        });
-    }
-
-    /// Authorizes a command, and then answers it or passes it to its owner.
-    #[inline]
-    fn answer_or_admit(&mut self, arrival: &Arrival, command: Command<'_>) -> Result<(), Refusal> {
-        let Self { cx, requests, cluster, .. } = self;
-        if cx.replica.space.data_dir.is_in_doubt()
-            && lost_directory::needs_directory(&command, cx.replica.confirms_reads_alone())
-        {
-            return Err(cx.refuse_in_doubt(arrival.opcode));
-        }
-        access::check(cx, arrival, &command)?;
-
-        let conn = arrival.origin.conn;
-        let reply: Reply = match command.operation {
-            // 1. The node answers these in every state.
-            Operation::Ping => Response::Pong.into(),
-            Operation::Auth(auth) => access::log_in(cx, conn, &auth)?.into(),
-            Operation::Hello(hello) => {
-                requests.writes_mut().forwarding_mut().redirect(conn, hello.redirect);
-                hello::reply(&cx.replica, cx.now, &hello)?.into()
-            }
-            Operation::Regions => regions::reply(cx, conn).into(),
-            Operation::Describe(subject) => {
-                Reply::Described(describe::of(&cx.replica, subject).into())
-            }
-            Operation::Document(subject) => report::document(self, subject).into(),
-
-            // 2. The driver knows the connections, and answers these before they reach the node.
-            Operation::Trace(_)
-            | Operation::Monitor(_)
-            | Operation::Admin(AdminRequest::Disconnect(_)) => {
-                let message = "this server keeps no record of requests";
-                return Err(Refusal::new(ErrorCode::BadRequest, Effect::None, message));
-            }
-
-            // 3. The others need a node that serves.
-            _ if barrier::refuses(&cx.replica, &command) => {
-                return Err(barrier::refusal(cx, Effect::refused(arrival.opcode)));
-            }
-            _ if cx.replica.phase() != Phase::Running
-                && !leadership::waits_for_leader(cx, arrival.opcode) =>
-            {
-                return Err(cx.refuse_stopping(arrival.opcode));
-            }
-            Operation::Backup(read) => return cluster.backups.admit(cx, arrival, read),
-            Operation::Query(query) => return cluster.query(cx, requests, arrival, *query),
-            Operation::Change(change) => {
-                return crate::cluster::admit_change(cx, requests, arrival, *change);
-            }
-            Operation::Admin(admin) => return cluster.admin_request(cx, requests, arrival, admin),
-            _ => return requests.admit(cx, arrival, command),
-        };
-        self.cx.reply_unadmitted(arrival, reply);
-        Ok(())
     }
 
     /// Handles any other event, and appends what follows to `out`.
@@ -230,12 +153,6 @@ impl Node {
                 let consequences = cx.replica.bulk_link_lost(cx.now, peer, &mut cx.out);
                 requests.follow(cx, consequences);
             }
-            Event::Admin { origin, command, deadline } => {
-                let arrival = Arrival::of_command(cx.now, origin, deadline);
-                if let Err(refused) = cluster.command(cx, requests, &arrival, command) {
-                    cx.reply_unadmitted(&arrival, refused);
-                }
-            }
             Event::Introduced { token: inquiry::TOKEN, .. } => cluster.inquiry.answered(),
             Event::Introduced { token: listed::TOKEN, .. } => {}
             Event::Introduced { token, result } => {
@@ -270,14 +187,14 @@ impl Node {
     /// `None`: the node only waits for events.
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Nanos> {
-        let Self { cx, requests, cluster, .. } = self;
+        let Self { cx, requests, .. } = self;
         let times = match cx.replica.phase() {
             Phase::Stopped => return None,
             _ if cx.replica.space.data_dir.is_in_doubt() => lost_directory::wakeups(self),
             phase => [
                 cx.replica.next_wakeup(),
-                Some(requests.next_wakeup(cx).min(cluster.next_wakeup(cx))),
-                cx.tasks.due_at(),
+                requests.next_wakeup(cx),
+                Some(cx.wakeup),
                 cx.leadership.until().filter(|_| phase != Phase::Closing),
             ],
         };
@@ -320,12 +237,11 @@ impl Node {
 
     /// [`Event::EndOfTurn`]: the driver has passed on all events that were ready.
     fn end_of_turn(&mut self) -> Result<(), FatalError> {
-        let Self { cx, requests, cluster, .. } = self;
+        let Self { cx, requests, .. } = self;
 
         // 1. All entries of the turn are proposed before the log's job starts, so that they share
-        //    one sync. A split follows the clients' writes, because it waits for them.
+        //    one sync.
         requests.propose_turn(cx);
-        cluster.end_turn(cx, requests);
         requests.flush_turn(cx);
         cx.end_turn();
         cx.admission.overload.record(cx.now, cx.replica.trace_mut());
@@ -333,7 +249,13 @@ impl Node {
         // 2. While the disk syncs, the committed entries are applied. Reads wait for them.
         self.apply_committed()?;
 
-        // 3. The reads of the turn share one read index. Those that need the disk are submitted
+        // 3. The cluster's features see the newest state, and plan their next turns. A split
+        // follows
+        //    the clients' writes, because it waits for them.
+        self.cx.wakeup = Nanos::MAX;
+        self.cluster.end_turn(&mut self.cx, &mut self.requests);
+
+        // 4. The reads of the turn share one read index. Those that need the disk are submitted
         //    last, in the order of their fair queue.
         self.requests.serve(&mut self.cx);
         disk::submit_queued(&mut self.cx);
@@ -432,12 +354,7 @@ impl Node {
                 leaders_commit = Some((append.commit, shows_end));
             }
             Body::AppendReply(reply) => {
-                requests.writes_mut().throttle_mut().follower_reported(
-                    cx,
-                    from,
-                    term,
-                    reply.pressure,
-                );
+                requests.writes.throttle_mut().follower_reported(cx, from, term, reply.pressure);
             }
             _ => {}
         }

@@ -37,7 +37,7 @@ pub(super) fn document(node: &Node, subject: Subject) -> Response {
 
 pub(super) fn status(node: &Node, now: Nanos) -> Status {
     let (queue, log, raft) = (
-        node.requests.writes().queue_status(&node.cx, now),
+        node.requests.writes.queue_status(&node.cx, now),
         node.cx.replica.log().stats(),
         node.cx.replica.raft().status(),
     );
@@ -109,14 +109,14 @@ pub(super) fn stats(node: &Node, now: Nanos) -> Stats {
     let mut engine = serde_json::json!(node.cx.replica.machine().stats());
     // The pressure includes that of the followers, which the engine does not know.
     engine["write_pressure"] =
-        node.requests.writes().throttle().pressure(&node.cx.replica).value().into();
+        node.requests.writes.throttle().pressure(&node.cx.replica).value().into();
     engine["space"] = serde_json::json!(node.cx.replica.used_space());
     Stats {
         schema: 1,
         engine,
         requests: node.cx.admission.counters,
         outcomes: node.cx.admission.outcomes.clone(),
-        queue: node.requests.writes().queue_status(&node.cx, now),
+        queue: node.requests.writes.queue_status(&node.cx, now),
         reads: ReadStats {
             on_disk: node.cx.disk.len() as u64,
             scans: node.cx.gates.len(Gate::Scans) as u64,
@@ -137,7 +137,7 @@ pub(super) fn stats(node: &Node, now: Nanos) -> Stats {
 }
 
 pub(super) fn figures(node: &Node, now: Nanos) -> Figures<'_> {
-    let write_pressure = node.requests.writes().throttle().pressure(&node.cx.replica).value();
+    let write_pressure = node.requests.writes.throttle().pressure(&node.cx.replica).value();
     let engine = node.cx.replica.machine().stats();
     Figures {
         ready: node.cx.replica.is_ready(),
@@ -153,7 +153,7 @@ pub(super) fn figures(node: &Node, now: Nanos) -> Figures<'_> {
         applied: node.cx.replica.machine().applied().0,
         last_seq: node.cx.replica.machine().last_seq(),
         history_cuts: node.cx.replica.apply.history.cuts(),
-        queue: node.requests.writes().queue_status(&node.cx, now),
+        queue: node.requests.writes.queue_status(&node.cx, now),
         requests: node.cx.admission.counters,
         outcomes: &node.cx.admission.outcomes,
         log: node.cx.replica.log().stats(),

@@ -239,11 +239,6 @@ impl Lifecycle {
         }
     }
 
-    /// Whether IDENTITY has to be written.
-    pub const fn has_changed(&self) -> bool {
-        self.has_changed
-    }
-
     /// Returns whether IDENTITY has to be written, and clears the flag.
     pub const fn take_change(&mut self) -> bool {
         std::mem::replace(&mut self.has_changed, false)

@@ -921,7 +921,7 @@ impl Replica {
             return true;
         }
 
-        // A deposed leader must not make the node wait for room, and neither must an entry that
+        // A deposed leader must not make the node wait for space, and neither must an entry that
         // the log already has.
         let is_new = |entry: &Entry| {
             term >= self.core.raft.term()
@@ -1148,7 +1148,7 @@ impl Replica {
         space
     }
 
-    /// Whether the disk has room for a write of `bytes`, after the uncommitted ones.
+    /// Whether the disk has space for a write of `bytes`, after the uncommitted ones.
     pub fn has_space_for(&self, bytes: usize) -> bool {
         self.space.has_space_for((bytes + self.core.raft.uncommitted_bytes()) as u64)
     }

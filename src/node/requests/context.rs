@@ -11,7 +11,7 @@ use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
 use crate::requests::admission::access::{Caller, ConnectionAuth};
 use crate::requests::admission::fair_queue::{ReplyMemoryCheck, UserId};
 use crate::requests::admission::regions::Routers;
-use crate::requests::admission::{Admission, Arrival, BusyReason, Claim};
+use crate::requests::admission::{Admission, BusyReason, Claim};
 use crate::requests::barrier;
 use crate::requests::freshness::Freshness;
 use crate::requests::gates::Gates;
@@ -25,15 +25,13 @@ use crate::requests::tasks::Tasks;
 use crate::{FatalError, LinkStatus};
 use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::change::Changes;
+use beachdb_base::executor::TaskId;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 use beachdb_proto::{Refusal, Reply};
 use beachdb_proto::{Response, found_bytes};
-use beachdb_store::txn::decoded::DecodedTxn;
-use std::rc::Rc;
-use std::sync::Arc;
 
 /// When a client should retry a request that needs a feature, while a member's features are
 /// unknown.
@@ -60,6 +58,10 @@ pub(crate) struct Context {
     pub admission: Admission,
     pub table: Table,
     pub tasks: Tasks,
+    /// The tasks that are polled at the end of every turn.
+    pub sleeping: Vec<TaskId>,
+    /// The earliest time in a call of [`Context::wake_at`].
+    pub wakeup: Nanos,
     pub gates: Gates,
     pub disk: DiskReads,
     pub pages: PagePins,
@@ -98,15 +100,15 @@ impl ReplyMemoryCheck for Context {
 impl Context {
     pub fn new(replica: Replica) -> Self {
         let config = replica.config();
-        let mut admission =
-            Admission::new(config.max_queued_requests, config.request_memory.queued_bytes);
-        admission.set_memory(&config.request_memory);
+        let admission = Admission::new(config.max_queued_requests, config.request_memory);
         Self {
             now: Nanos::ZERO,
             admission,
             replica,
             table: Table::default(),
             tasks: Tasks::default(),
+            sleeping: Vec::new(),
+            wakeup: Nanos::ZERO,
             gates: Gates::default(),
             disk: DiskReads::default(),
             pages: PagePins::default(),
@@ -123,6 +125,12 @@ impl Context {
             searched: None,
             fatal: None,
         }
+    }
+
+    /// Asks for a turn at this time. The request holds until the end of the next turn, so a task or
+    /// a feature of the cluster repeats it in each turn until its time has come.
+    pub fn wake_at(&mut self, at: Nanos) {
+        self.wakeup = self.wakeup.min(at);
     }
 
     /// Ends a turn's measurements.
@@ -158,33 +166,26 @@ impl Context {
     }
 
     /// Admits a request that holds its bytes as they have arrived, or returns its refusal.
-    pub fn admit(&mut self, arrival: &Arrival) -> Result<Ticket, Refusal> {
-        self.admit_with(arrival, Claim::of(arrival), None)
+    pub fn admit(&mut self, ticket: &Ticket) -> Result<(), Refusal> {
+        self.admit_with(ticket, Claim::of(ticket))
     }
 
-    /// Admits any request. `txn` is a transaction with changes.
+    /// Admits any request. Its feature must then keep the ticket until it has replied.
     #[inline]
-    pub fn admit_with(
-        &mut self,
-        arrival: &Arrival,
-        claim: Claim,
-        txn: Option<Arc<DecodedTxn>>,
-    ) -> Result<Ticket, Refusal> {
-        let Origin { conn, request_id } = arrival.origin;
+    pub fn admit_with(&mut self, ticket: &Ticket, claim: Claim) -> Result<(), Refusal> {
+        let Origin { conn, request_id } = ticket.origin;
         let is_light = |queued| self.table.is_light(conn, queued);
-        let reservation = self.admission.reserve(self.now, arrival, claim, is_light)?;
-        let ticket = Rc::new(Slot::new(self.now, arrival, reservation, txn));
+        let reservation = self.admission.reserve(self.now, ticket, claim, is_light)?;
 
         // A client matches replies to requests by id, so it cannot use an id twice at a time.
-        if !self.table.insert(&ticket) {
-            ticket.reservation.skip();
+        if !self.table.insert(ticket, reservation) {
             let message =
                 format!("request id {request_id} is already in flight on this connection");
             return Err(ticket.refusal(ErrorCode::DuplicateRequestId, message));
         }
         self.admission.counters.admitted += 1;
-        self.admission.stages.span(Stage::Parse, arrival.received_at, self.now);
-        Ok(ticket)
+        self.admission.stages.span(Stage::Parse, ticket.received_at, self.now);
+        Ok(())
     }
 
     /// Answers a request, unless it was cancelled or its connection is closed.
@@ -210,14 +211,16 @@ impl Context {
             reply = Reply::Done(Response::Stale { staleness, answer: Box::new(answer) });
         }
 
-        // Only successes and timeouts measure the queue. Other errors may return without waiting.
-        if matches!(code, None | Some(ErrorCode::DeadlineExceeded)) {
-            ticket.reservation.answered(self.now, self.now.since(ticket.admitted_at));
-        }
         // Time without a stage of its own was spent waiting in the queue.
         ticket.spent(Stage::Queue, self.now);
         let path = *ticket.path.borrow();
-        self.admission.stages.record(Stage::Total, path.total());
+        if ticket.is_admitted() {
+            self.admission.stages.record(Stage::Total, path.total());
+            // Only successes and timeouts measure the queue. Other errors may not have waited.
+            if matches!(code, None | Some(ErrorCode::DeadlineExceeded)) {
+                ticket.reservation().answered(self.now, self.now.since(ticket.admitted_at));
+            }
+        }
         self.out.push(Action::Reply { origin, opcode, reply, path });
     }
 
@@ -228,7 +231,7 @@ impl Context {
     pub fn cancel(&mut self, ticket: &Slot, cause: Cause) {
         let stage = match ticket.state() {
             State::Local(stage) => {
-                ticket.reservation.skip();
+                ticket.reservation().skip();
                 stage
             }
             State::Unconfirmed(stage) => stage,
@@ -304,13 +307,6 @@ impl Context {
         };
         let late_ms = self.now.since(ticket.deadline) / 1_000_000;
         Refusal::new(ErrorCode::DeadlineExceeded, effect, format!("{message} ({late_ms} ms late)"))
-    }
-
-    /// Answers a request that was not admitted, or needs no admission.
-    pub fn reply_unadmitted(&mut self, arrival: &Arrival, reply: impl Into<Reply>) {
-        let (Arrival { origin, opcode, .. }, reply) = (*arrival, reply.into());
-        self.admission.count_reply(opcode, reply.code());
-        self.out.push(Action::Reply { origin, opcode, reply, path: arrival.path(self.now) });
     }
 
     /// The user of a request, if there is a login. The server's own requests have none.

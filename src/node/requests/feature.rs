@@ -4,28 +4,19 @@
 //! to the `features!` list of `Requests` (for clients) or `Cluster` (for operators and for the
 //! node's own housekeeping). The node then calls it.
 //!
-//! A timer needs both `next_wakeup` and `tick`. There is no call for a change of role: a leader's
-//! feature reads `cx.replica.leads()`, and `cx.replica.io.leads_since()` identifies the
-//! leadership.
+//! A feature of the cluster does its timed work in `Cluster::end_turn`, and asks for the next turn
+//! with [`Context::wake_at`]. There is no call for a change of role: a leader's feature reads
+//! `cx.replica.leads()`, and `cx.replica.io.leads_since()` identifies the leadership.
 //!
 //! While the data directory is in doubt, the node only serves reads. `Cluster` then gets no ticks,
-//! and only the wakeups in `Requests::next_wakeup_in_doubt` count.
+//! and its wakeups do not count.
 
 use crate::replica::apply::Applied;
 use crate::requests::context::Context;
-use beachdb_base::Nanos;
 
 /// A part of the node that owns some state, usually requests that wait.
 pub(crate) trait Feature {
-    /// When the feature has work without another event. A time in the past means now.
-    ///
-    /// At that time, the node gets a tick and then the end of a turn. One of them must do the work
-    /// or move the time, or the event loop never sleeps.
-    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
-        None
-    }
-
-    /// Does the work that is due at `cx.now`. A tick may come earlier, for another feature.
+    /// Does the work that is due at `cx.now`. A tick comes at least once a second.
     fn tick(&mut self, _cx: &mut Context) {}
 
     /// Drops the tickets of cancelled requests.
@@ -52,11 +43,7 @@ macro_rules! features {
         }
 
         impl $name {
-            pub fn next_wakeup(
-                &self,
-                cx: &Context) -> Nanos {
-                Nanos::MAX$(.min(Feature::next_wakeup(&self.$field, cx).unwrap_or(Nanos::MAX)))+
-            }
+
 
             pub fn tick(&mut self, cx: &mut Context) {
                 $(Feature::tick(&mut self.$field, cx);)+

@@ -1,15 +1,22 @@
-//! [`Gate`]: bounds how many long reads of one kind hold results, and their work in one turn.
+//! [`Gate`]: where a long read waits for the memory of its result, and then for its turns.
 //!
-//! A read that finds no free place waits in a [`FairQueue`], where it holds no results. The reads
-//! with a place take turns. Each gate may do about [`READ_TURN_BYTES`] of work in a turn, so that a
-//! long read delays no other request. What is left waits for the next turn, which begins at once.
+//! A read that finds no memory in the [budget](super::admission) waits in a [`FairQueue`], where it
+//! holds no results. The reads that have entered take turns. Each gate may do about
+//! [`READ_TURN_BYTES`] of work in a turn, so that a long read delays no other request. What is left
+//! waits for the next turn, which begins at once.
+//!
+//! Invariant: an idle gate admits one read even without memory, so one kind of read cannot stop
+//! another.
 
 use super::admission::fair_queue::{FairQueue, Requester};
+use super::admission::fair_queue::{ReplyMemoryCheck, UserId};
 use super::context::Context;
 use super::reads::size::ReadSize;
 use super::table::Slot;
-use super::tasks::{self, TaskId, with};
-use beachdb_base::limits::{READ_TURN_BYTES, RequestMemory, SCAN_TURN_STEPS};
+use super::tasks::{self, with};
+use beachdb_base::executor::{TaskId, suspend};
+use beachdb_base::limits::MAX_MULTI_GET_BYTES;
+use beachdb_base::limits::{READ_TURN_BYTES, SCAN_TURN_STEPS};
 use beachdb_base::trace::Stage;
 use beachdb_store::kv::Machine;
 use std::collections::VecDeque;
@@ -17,11 +24,14 @@ use std::collections::VecDeque;
 /// The work of examining one entry, in bytes.
 pub(crate) const STEP_BYTES: usize = READ_TURN_BYTES / SCAN_TURN_STEPS;
 
+/// What a small read reserves. Its estimate is far lower, but ignores compression.
+const SMALL_RESULT_BYTES: usize = 1 << 20;
+
 /// A kind of long read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Gate {
-    /// Small transactions that would have to wait. Counting a large range occupies a place for
-    /// seconds, so reordering a single queue would not help them.
+    /// Small transactions that would have to wait. On a small node, one count of a large range
+    /// holds all memory for seconds.
     SmallTxns,
     Txns,
     MultiGets,
@@ -35,13 +45,13 @@ impl Gate {
     const ALL: [Self; 5] =
         [Self::SmallTxns, Self::Txns, Self::MultiGets, Self::Listings, Self::Scans];
 
-    /// No further read enters when so many places are taken.
-    const fn places(self, memory: &RequestMemory) -> usize {
-        match self {
-            Self::SmallTxns | Self::Txns | Self::Scans => memory.scans,
-            // A multi-get takes a place for each byte that it holds.
-            Self::MultiGets => memory.multi_get_bytes,
-            Self::Listings => 1,
+    /// The memory that a read of this size reserves when it enters.
+    const fn result_bytes(self, size: ReadSize) -> usize {
+        match (self, size) {
+            // A multi-get reserves what it finds in its first step.
+            (Self::MultiGets, _) => 0,
+            (Self::SmallTxns | Self::Scans, ReadSize::Small) => SMALL_RESULT_BYTES,
+            _ => MAX_MULTI_GET_BYTES,
         }
     }
 }
@@ -51,18 +61,18 @@ impl Gate {
 pub(crate) struct Place {
     gate: Gate,
     requester: Requester,
-    count: usize,
 }
 
 #[derive(Default)]
 struct Queues {
-    /// The tasks without a place.
+    /// The tasks that have not entered.
     waiting: FairQueue<TaskId>,
-    /// The tasks with a place that wait for their turn.
+    /// The tasks that have entered, and wait for their turn.
     running: VecDeque<TaskId>,
     /// The read that ran last came from `waiting`.
     was_new: bool,
-    taken: usize,
+    /// The number of tasks that have entered.
+    entered: usize,
     /// The work of this turn, in bytes.
     spent: usize,
 }
@@ -72,7 +82,7 @@ struct Queues {
 pub(crate) struct Gates([Queues; Gate::ALL.len()]);
 
 impl Gates {
-    /// The number of reads that wait for a place or for their turn.
+    /// The number of reads that wait for memory or for their turn.
     pub fn len(&self, gate: Gate) -> usize {
         self.0[gate as usize].waiting.len() + self.0[gate as usize].running.len()
     }
@@ -91,23 +101,25 @@ impl Gates {
 
 /// The requester of the read that may enter next.
 fn next_to_enter(cx: &Context, gate: Gate) -> Option<Requester> {
-    let queues = &cx.gates.0[gate as usize];
-    queues.waiting.next_within(cx).filter(|_| has_place(cx, gate))
+    cx.gates.0[gate as usize].waiting.next(|user, size, conn| {
+        (size == ReadSize::Small || cx.has_memory(user, size, conn)) && fits(cx, gate, user, size)
+    })
 }
 
-fn has_place(cx: &Context, gate: Gate) -> bool {
-    cx.gates.0[gate as usize].taken < gate.places(&cx.replica.config().request_memory)
+fn fits(cx: &Context, gate: Gate, user: UserId, size: ReadSize) -> bool {
+    cx.gates.0[gate as usize].entered == 0
+        || cx.admission.has_result_memory(user, size, gate.result_bytes(size))
 }
 
 /// Whether a new read may enter at once.
 pub(crate) fn is_free(cx: &Context, gate: Gate, ticket: &Slot) -> bool {
     cx.gates.spent(gate) < READ_TURN_BYTES
-        && has_place(cx, gate)
+        && fits(cx, gate, ticket.user, ReadSize::Large)
         && next_to_enter(cx, gate).is_none()
         && cx.has_memory_for(ticket)
 }
 
-/// Waits for a place. The size of a read is estimated only if it has to wait.
+/// Waits for memory. The size of a read is estimated only if it has to wait.
 pub(crate) async fn enter(
     mut gate: Gate,
     ticket: &Slot,
@@ -115,31 +127,27 @@ pub(crate) async fn enter(
 ) {
     if !with(|cx| is_free(cx, gate, ticket)) {
         with(|cx| {
-            let size = ticket.reservation.classify(|| estimate(cx.replica.machine()));
+            let size = ticket.reservation().classify(|| estimate(cx.replica.machine()));
             if (gate, size) == (Gate::Txns, ReadSize::Small) {
                 gate = Gate::SmallTxns;
             }
             cx.gates.0[gate as usize].waiting.push(ticket.requester(), cx.tasks.running_id());
         });
-        tasks::suspend().await;
+        suspend().await;
     }
 
     with(|cx| {
         ticket.spent(Stage::Queue, cx.now);
-        cx.gates.0[gate as usize].taken += 1;
-        cx.tasks.running().place = Some(Place { gate, requester: ticket.requester(), count: 1 });
+        let reservation = ticket.reservation();
+        reservation
+            .reserve_result(gate.result_bytes(reservation.size().unwrap_or(ReadSize::Large)));
+        cx.gates.0[gate as usize].entered += 1;
+        cx.tasks.running().place = Some(Place { gate, requester: ticket.requester() });
     });
 }
 
 fn place(cx: &mut Context) -> &mut Place {
     cx.tasks.running().place.as_mut().expect("the task has entered a gate")
-}
-
-/// The running task takes further places.
-pub(crate) fn take_more(cx: &mut Context, count: usize) {
-    place(cx).count += count;
-    let gate = place(cx).gate;
-    cx.gates.0[gate as usize].taken += count;
 }
 
 /// Counts the work of the running task on the event loop.
@@ -166,12 +174,12 @@ pub(crate) async fn pause() {
         let gate = place(cx).gate;
         cx.gates.0[gate as usize].running.push_back(cx.tasks.running_id());
     });
-    tasks::suspend().await;
+    suspend().await;
 }
 
 /// A task has ended.
 pub(super) fn leave(cx: &mut Context, place: Place) {
-    cx.gates.0[place.gate as usize].taken -= place.count;
+    cx.gates.0[place.gate as usize].entered -= 1;
 }
 
 /// Resets each gate's budget, and lets the reads continue.

@@ -20,21 +20,17 @@ use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::replica::step::{Consequences, RaftAnswer};
 use crate::types::{Action, FatalError, Observed};
-use admission::{Arrival, access, regions};
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Membership, Nanos, Term};
-use beachdb_proto::LeaseRequest;
 use beachdb_proto::Opcode;
-use beachdb_proto::{Command, Operation, Refusal};
 use beachdb_raft::LogStore;
 use beachdb_raft::message::Body;
 use beachdb_raft::{Entry, Event, Message};
 use bytes::Bytes;
 use context::{Cause, Context};
 use feature::{Feature, features};
-use leases::LeaseQuery;
 use leases::renewals::Rounds;
-use reads::{ReadWork, Reads};
+use reads::Reads;
 use table::{Slot, State, Ticket};
 use watches::Watches;
 use writes::Writes;
@@ -58,70 +54,14 @@ pub mod writes;
 features! {
     /// The features that serve clients. The node calls them in this order.
     struct Requests {
-        writes: Writes,
+        pub writes: Writes,
         pub reads: Reads,
-        renewals: Rounds,
+        pub renewals: Rounds,
         pub watches: Watches,
     }
 }
 
-fn needs_healthy_node(command: &Command<'_>) -> bool {
-    match &command.operation {
-        // It may ask for changes that the node has, so it is refused only when it would wait.
-        Operation::Watch(_) => false,
-        Operation::Txn(txn) if txn.is_cleanup => false,
-        _ => !command.is_stale,
-    }
-}
-
 impl Requests {
-    /// Passes a read or a write to its feature, or refuses it.
-    pub fn admit(
-        &mut self,
-        cx: &mut Context,
-        arrival: &Arrival,
-        command: Command<'_>,
-    ) -> Result<(), Refusal> {
-        regions::check_region(cx, arrival, &command)?;
-        if cx.replica.lifecycle().sends_clients_away() && needs_healthy_node(&command) {
-            return Err(cx.refuse_unhealthy(arrival.opcode));
-        }
-
-        let Self { writes, reads, renewals, watches, .. } = self;
-        let work = match command.operation {
-            Operation::Get { key, snapshot } => ReadWork::Get { key: key.into(), snapshot },
-            Operation::LastSeq => ReadWork::LastSeq,
-            Operation::MultiGet(keys) => ReadWork::multi_get(&keys),
-            Operation::Scan(scan) => ReadWork::scan(&scan),
-            Operation::Lease(LeaseRequest::Get { id, with_keys }) => {
-                ReadWork::Leases(LeaseQuery::One { id, with_keys })
-            }
-            Operation::Lease(LeaseRequest::List { after }) => {
-                ReadWork::Leases(LeaseQuery::After(after))
-            }
-            Operation::Lease(LeaseRequest::Renew(ids)) => {
-                return renewals.admit(cx, arrival, ids.iter().collect());
-            }
-            Operation::Lease(LeaseRequest::Grant { id, ttl_ms }) => {
-                let entry = leases::grant(cx, arrival.caller(), id, ttl_ms)?;
-                return writes.admit_own(cx, arrival, &entry);
-            }
-            Operation::Lease(LeaseRequest::Revoke(id)) => {
-                return writes.admit_own(cx, arrival, &leases::revoke(cx, arrival.caller(), id));
-            }
-            Operation::Register => {
-                return writes.admit_own(cx, arrival, &access::new_session(cx, arrival.caller()));
-            }
-            Operation::Write { batch, .. } => return writes.admit(cx, arrival, batch),
-            Operation::Txn(txn) => {
-                return txns::admit(cx, reads, writes, arrival, *txn, command.is_stale);
-            }
-            Operation::Watch(watch) => return watches.admit(cx, arrival, watch),
-            _ => unreachable!("the node passes {:?} to another owner", arrival.opcode),
-        };
-        reads.admit(cx, arrival, work, command.is_stale)
-    }
-
     /// Passes one event to Raft, and returns its answer. The caller starts the log's job.
     pub fn step_raft(&mut self, cx: &mut Context, event: Event) -> RaftAnswer {
         let mut consequences = cx.replica.step_raft(cx.now, event, &mut cx.out);
@@ -370,7 +310,7 @@ impl Requests {
         let has_left = cx.replica.space.data_dir.has_left_cluster();
         let confirms_reads = !has_left || cx.replica.confirms_reads_alone();
         let is_write = |slot: &Slot| match slot.opcode {
-            Opcode::Txn => slot.txn.is_some(),
+            Opcode::Txn => slot.txn().is_some(),
             opcode => opcode.is_write(),
         };
         let refused = cx.unservable(|slot| match slot.state() {
@@ -382,10 +322,22 @@ impl Requests {
         self.cancel(cx, refused, Cause::LostDirectory);
     }
 
-    /// When reads and watches have work while the data directory is in doubt.
-    pub fn next_wakeup_in_doubt(&self, cx: &Context) -> Option<Nanos> {
-        let is_runnable = self.watches.has_runnable(cx) || self.reads.has_runnable(cx);
-        if is_runnable { Some(Nanos::ZERO) } else { cx.pages.next_expiry() }
+    /// When a feature has work without another event. The driver frees memory between turns, so
+    /// this cannot be planned at the end of one.
+    pub fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+        let Self { writes, reads, renewals, watches } = self;
+        // Without the data directory, the node only serves what it has.
+        if cx.replica.space.data_dir.is_in_doubt() {
+            let is_runnable = watches.has_runnable(cx) || reads.has_runnable(cx);
+            return if is_runnable { Some(Nanos::ZERO) } else { cx.pages.next_expiry() };
+        }
+        let times = [
+            writes.next_wakeup(cx),
+            reads.next_wakeup(cx),
+            renewals.due_at(cx),
+            watches.next_wakeup(cx),
+        ];
+        times.into_iter().flatten().min()
     }
 
     /// Asks the next voter to lead, unless leadership already moves. Returns whether it moves now.
@@ -402,13 +354,5 @@ impl Requests {
             cx.replica.kick_log(cx.now);
         }
         cx.leadership.is_moving()
-    }
-
-    pub const fn writes(&self) -> &Writes {
-        &self.writes
-    }
-
-    pub const fn writes_mut(&mut self) -> &mut Writes {
-        &mut self.writes
     }
 }

@@ -1,4 +1,4 @@
-//! [`Table`]: every request from its admission to its reply.
+//! [`Table`]: every request from its arrival to its reply.
 //!
 //! A request is one [`Slot`]. Each queue or task that has the request holds a [`Ticket`], which is
 //! a counted reference to the slot. The slot's memory stays reserved until the last ticket is
@@ -12,20 +12,23 @@
 //! - A request is answered exactly once, unless its connection closes first.
 //! - An open request has a holder besides the table.
 
+use super::admission::Reservation;
 use super::admission::access::Caller;
 use super::admission::fair_queue::{Requester, UserId};
-use super::admission::{Arrival, Reservation};
 use super::freshness::StaleView;
 use crate::Origin;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_proto::{Command, Operation};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Refusal};
 use beachdb_store::txn::decoded::DecodedTxn;
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -58,16 +61,19 @@ pub(crate) enum State {
     Started,
 }
 
-/// One admitted request.
+/// One request.
 pub(crate) struct Slot {
     pub origin: Origin,
     pub user: UserId,
     pub opcode: Opcode,
     pub deadline: Nanos,
+    pub received_at: Nanos,
     pub admitted_at: Nanos,
-    pub reservation: Reservation,
-    /// A transaction with changes, without the values of its puts.
-    pub txn: Option<Arc<DecodedTxn>>,
+    /// Its size on the wire.
+    pub bytes: usize,
+    /// Set at its admission.
+    reservation: OnceCell<Reservation>,
+    txn: OnceCell<Arc<DecodedTxn>>,
     /// The time that it has spent in each stage so far.
     pub path: RefCell<Breakdown>,
     /// The state that a stale read sees. The reply reports its age.
@@ -83,6 +89,8 @@ pub(crate) struct Slot {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Status {
+    /// It is not admitted yet.
+    New,
     Open,
     /// Its connection has closed. A write still continues until its deadline.
     Abandoned,
@@ -97,27 +105,64 @@ impl std::fmt::Debug for Slot {
 }
 
 impl Slot {
+    /// A command that has arrived on this connection.
+    #[inline]
+    pub fn of_command(now: Nanos, conn: u64, user: UserId, command: &Command<'_>) -> Self {
+        let Command { id, mut deadline, received_at, bytes, .. } = *command;
+        // The client of a watch waits for a change first, and then for the answer.
+        if let Operation::Watch(watch) = &command.operation {
+            deadline = deadline.plus(watch.wait_ns());
+        }
+        let origin = Origin { conn, request_id: id };
+        Self::new(now, origin, user, command.operation.opcode(), received_at..deadline, bytes)
+    }
+
+    /// `lifetime` runs from its arrival to its deadline.
+    #[inline]
     pub fn new(
         now: Nanos,
-        arrival: &Arrival,
-        reservation: Reservation,
-        txn: Option<Arc<DecodedTxn>>,
+        origin: Origin,
+        user: UserId,
+        opcode: Opcode,
+        lifetime: Range<Nanos>,
+        bytes: usize,
     ) -> Self {
+        let mut path = Breakdown::begun(lifetime.start, bytes);
+        path.until(Stage::Parse, now);
         Self {
-            origin: arrival.origin,
-            user: arrival.user,
-            opcode: arrival.opcode,
-            deadline: arrival.deadline,
+            origin,
+            user,
+            opcode,
+            deadline: lifetime.end,
+            received_at: lifetime.start,
             admitted_at: now,
-            reservation,
-            txn,
-            path: RefCell::new(arrival.path(now)),
+            bytes,
+            reservation: OnceCell::new(),
+            txn: OnceCell::new(),
+            path: RefCell::new(path),
             stale: Cell::new(None),
             progress: Cell::new(None),
             late_message: Cell::new(None),
             state: Cell::new(State::Local(Stage::Queue)),
-            status: Cell::new(Status::Open),
+            status: Cell::new(Status::New),
         }
+    }
+
+    pub fn is_admitted(&self) -> bool {
+        self.reservation.get().is_some()
+    }
+
+    pub fn reservation(&self) -> &Reservation {
+        self.reservation.get().expect("the request is admitted")
+    }
+
+    /// A transaction with changes, without the values of its puts.
+    pub fn txn(&self) -> Option<&Arc<DecodedTxn>> {
+        self.txn.get()
+    }
+
+    pub fn set_txn(&self, txn: Arc<DecodedTxn>) {
+        assert!(self.txn.set(txn).is_ok(), "a request has one transaction");
     }
 
     pub const fn state(&self) -> State {
@@ -163,20 +208,13 @@ impl Slot {
         self.path.borrow_mut().until(stage, until);
     }
 
-    /// The request as it was admitted.
-    pub fn arrival(&self) -> Arrival {
-        let Self { origin, user, opcode, deadline, admitted_at, .. } = *self;
-        let bytes = self.path.borrow().request_bytes();
-        Arrival { origin, user, opcode, deadline, received_at: admitted_at, bytes }
-    }
-
     pub const fn caller(&self) -> Caller {
         Caller { conn: self.origin.conn, user: self.user }
     }
 
     /// Its place in a fair queue.
     pub fn requester(&self) -> Requester {
-        (self.user, self.reservation.size().unwrap_or_default(), self.origin.conn)
+        (self.user, self.reservation().size().unwrap_or_default(), self.origin.conn)
     }
 }
 
@@ -239,7 +277,7 @@ pub(crate) struct Table {
 
 impl Table {
     /// Adds a request. Returns `false` if its connection already waits for one with this id.
-    pub fn insert(&mut self, ticket: &Ticket) -> bool {
+    pub fn insert(&mut self, ticket: &Ticket, reservation: Reservation) -> bool {
         let Origin { conn, request_id } = ticket.origin;
         let spare = || self.spare.pop().unwrap_or_default();
         let queue = self.connections.entry(conn).or_insert_with(spare);
@@ -248,8 +286,11 @@ impl Table {
         } else if let Err(at) = find(queue, request_id) {
             queue.insert(at, Rc::clone(ticket));
         } else {
+            reservation.skip();
             return false;
         }
+        assert!(ticket.reservation.set(reservation).is_ok(), "a request is admitted once");
+        ticket.status.set(Status::Open);
 
         if self.timers.len() >= 2 * self.live_timers + MIN_TIMERS {
             self.timers.retain(|timer| timer.slot.strong_count() > 0);
@@ -275,7 +316,8 @@ impl Table {
         let before = slot.status.replace(status);
         assert!(before != Status::Finished, "a request ends only once");
         if before != Status::Open {
-            return false;
+            // A request that was not admitted is not in the table.
+            return before == Status::New;
         }
 
         let Origin { conn, request_id } = slot.origin;
@@ -301,7 +343,7 @@ impl Table {
         for slot in &queue {
             slot.status.set(Status::Abandoned);
             if matches!(slot.state(), State::Local(_)) {
-                slot.reservation.skip();
+                slot.reservation().skip();
             }
         }
         self.closed += queue.len() as u64;
@@ -388,16 +430,17 @@ mod tests {
 
     impl Rig {
         fn new() -> Self {
-            Self { admission: Admission::new(10_000, 1 << 20), table: Table::default() }
+            Self { admission: Admission::new(10_000, Default::default()), table: Table::default() }
         }
 
         fn admit(&mut self, conn: u64, request_id: u64, deadline_ms: u64) -> Option<Ticket> {
             let deadline = Nanos::from_millis(deadline_ms);
-            let arrival = Arrival::of_command(Nanos(0), Origin { conn, request_id }, deadline);
-            let claim = Claim::of(&arrival);
-            let reserved = self.admission.reserve(Nanos(0), &arrival, claim, |_| false).unwrap();
-            let ticket = Rc::new(Slot::new(Nanos(0), &arrival, reserved, None));
-            self.table.insert(&ticket).then_some(ticket)
+            let (origin, user) = (Origin { conn, request_id }, UserId::default());
+            let ticket =
+                Rc::new(Slot::new(Nanos(0), origin, user, Opcode::Put, Nanos(0)..deadline, 256));
+            let claim = Claim::of(&ticket);
+            let reserved = self.admission.reserve(Nanos(0), &ticket, claim, |_| false).unwrap();
+            self.table.insert(&ticket, reserved).then_some(ticket)
         }
     }
 

@@ -1,11 +1,10 @@
-//! [`Tasks`]: runs work of several steps as `async fn`s on the event loop, without a runtime.
+//! Work of several steps, as `async fn`s in the node's [`Executor`].
 //!
 //! A future cannot keep a borrow of the [`Context`] across an `await`. So the context is lent to a
 //! task while it is polled, and the task reaches it through [`with`].
 //!
 //! A task awaits a [`job`], a [gate](super::gates), the [disk](super::reads::disk), or a condition
-//! ([`until`]). The job's completion or the queue's owner polls the task again, so there are no
-//! wakers.
+//! ([`until`]). The job's completion or the queue's owner polls the task again.
 //!
 //! Invariants:
 //! - A new task runs at once, until its first `await`.
@@ -19,31 +18,21 @@ use super::gates::{self, Place};
 use super::reads::snapshot::Pin;
 use super::table::{Slot, State, Ticket};
 use beachdb_base::Nanos;
+use beachdb_base::executor::{Executor, TaskId, suspend};
 use beachdb_env::{JobOutput, Lane};
 use beachdb_proto::{Refusal, Response};
 use scoped_tls_hkt::scoped_thread_local;
-use slotmap::SlotMap;
 use std::cell::Cell;
 use std::rc::Rc;
-use std::task::{self, Poll, Waker};
 
 scoped_thread_local!(static mut CONTEXT: Context);
-
-slotmap::new_key_type! {
-    /// Identifies a task. An id is never reused.
-    pub(crate) struct TaskId;
-}
-
-type Work = std::pin::Pin<Box<dyn Future<Output = ()>>>;
 
 /// The output of a task's job.
 pub(crate) struct TaskJob(TaskId, JobOutput);
 
-/// One `async fn`, and what it holds.
+/// What one `async fn` holds.
 #[derive(Default)]
 pub(crate) struct Task {
-    /// `None` while it is polled.
-    work: Option<Work>,
     /// The request with which it ends, if any.
     pub ticket: Option<Ticket>,
     pub pins: Vec<Pin>,
@@ -51,6 +40,8 @@ pub(crate) struct Task {
     /// It is not dropped before its next job is done.
     pub awaits_job: bool,
     output: Option<JobOutput>,
+    /// When the job finished whose output it has last received.
+    pub job_finished_at: Nanos,
 }
 
 impl Task {
@@ -61,44 +52,7 @@ impl Task {
 }
 
 /// All tasks of a node.
-#[derive(Default)]
-pub(crate) struct Tasks {
-    all: SlotMap<TaskId, Task>,
-    running: TaskId,
-    job_finished_at: Nanos,
-    /// The tasks that are polled in every turn, each with the time at which it needs a turn.
-    sleeping: Vec<(Nanos, TaskId)>,
-}
-
-impl Tasks {
-    /// The id of the task that is being polled.
-    pub const fn running_id(&self) -> TaskId {
-        self.running
-    }
-
-    /// The task that is being polled.
-    pub fn running(&mut self) -> &mut Task {
-        &mut self.all[self.running]
-    }
-
-    /// When the job finished whose output the running task has just received.
-    pub const fn job_finished_at(&self) -> Nanos {
-        self.job_finished_at
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
-    }
-
-    pub fn contains(&self, id: TaskId) -> bool {
-        self.all.contains_key(id)
-    }
-
-    /// When the first sleeping task needs a turn.
-    pub fn due_at(&self) -> Option<Nanos> {
-        self.sleeping.iter().map(|(at, _)| *at).min()
-    }
-}
+pub(crate) type Tasks = Executor<Task, ()>;
 
 /// Answers a request with the result of `work`.
 pub(crate) fn serve(
@@ -121,13 +75,13 @@ pub(crate) fn spawn(cx: &mut Context, work: impl Future<Output = ()> + 'static) 
 }
 
 fn start(cx: &mut Context, task: Task, work: impl Future<Output = ()> + 'static) {
-    let id = cx.tasks.all.insert(Task { work: Some(Box::pin(work)), ..task });
+    let id = cx.tasks.insert(task, Box::pin(work));
     poll(cx, id);
 }
 
 /// Lets a task continue, unless it has ended or its client no longer waits.
 pub(crate) fn resume(cx: &mut Context, id: TaskId) {
-    match cx.tasks.all.get(id) {
+    match cx.tasks.get_mut(id) {
         Some(task) if task.is_unwanted() => end(cx, id),
         Some(_) => poll(cx, id),
         None => {}
@@ -135,20 +89,16 @@ pub(crate) fn resume(cx: &mut Context, id: TaskId) {
 }
 
 fn poll(cx: &mut Context, id: TaskId) {
-    let mut work = cx.tasks.all[id].work.take().expect("a task does not resume itself");
-    let outer = std::mem::replace(&mut cx.tasks.running, id);
-    let waker = &mut task::Context::from_waker(Waker::noop());
-    let polled = CONTEXT.set(&mut *cx, || work.as_mut().poll(waker));
-    cx.tasks.running = outer;
-
-    if polled.is_ready() || cx.tasks.all[id].is_unwanted() {
-        return end(cx, id);
+    let mut polling = cx.tasks.begin_poll(id).expect("the task has not ended");
+    let polled = CONTEXT.set(&mut *cx, || polling.poll());
+    cx.tasks.end_poll(polling);
+    if polled.is_ready() || cx.tasks[id].is_unwanted() {
+        end(cx, id);
     }
-    cx.tasks.all[id].work = Some(work);
 }
 
 fn end(cx: &mut Context, id: TaskId) {
-    let task = cx.tasks.all.remove(id).expect("a task ends once");
+    let task = cx.tasks.remove(id).expect("a task ends once").state;
     task.pins.into_iter().for_each(|pin| pin.release(cx));
     if let Some(place) = task.place {
         gates::leave(cx, place);
@@ -158,8 +108,7 @@ fn end(cx: &mut Context, id: TaskId) {
 /// Passes the output of a job to its task.
 pub(crate) fn deliver(cx: &mut Context, lane: Lane, finished_at: Nanos, job: TaskJob) {
     let TaskJob(id, output) = job;
-    cx.tasks.job_finished_at = finished_at;
-    let task = &mut cx.tasks.all[id];
+    let task = &mut cx.tasks[id];
     // Only reads continue without the data directory.
     if lane != Lane::Read && cx.replica.space.data_dir.is_in_doubt() {
         if let Some(ticket) = task.ticket.clone() {
@@ -168,23 +117,24 @@ pub(crate) fn deliver(cx: &mut Context, lane: Lane, finished_at: Nanos, job: Tas
         return end(cx, id);
     }
     task.awaits_job = false;
+    task.job_finished_at = finished_at;
     task.output = Some(output);
     poll(cx, id);
 }
 
 /// Lets the sleeping tasks test their conditions.
 pub(crate) fn wake_sleeping(cx: &mut Context) {
-    if cx.tasks.sleeping.is_empty() {
+    if cx.sleeping.is_empty() {
         return;
     }
-    for (_, id) in std::mem::take(&mut cx.tasks.sleeping) {
+    for id in std::mem::take(&mut cx.sleeping) {
         resume(cx, id);
     }
 }
 
 /// Ends the tasks whose clients no longer wait.
 pub(crate) fn drop_unwanted(cx: &mut Context) {
-    let unwanted = cx.tasks.all.iter().filter(|(_, task)| task.is_unwanted());
+    let unwanted = cx.tasks.iter().filter(|(_, task)| task.is_unwanted());
     for id in unwanted.map(|(id, _)| id).collect::<Vec<_>>() {
         end(cx, id);
     }
@@ -193,17 +143,6 @@ pub(crate) fn drop_unwanted(cx: &mut Context) {
 /// Uses the context within a task. Calls must not be nested.
 pub(crate) fn with<T>(work: impl FnOnce(&mut Context) -> T) -> T {
     CONTEXT.with(work)
-}
-
-/// Waits until the task is resumed. The caller must first add the task's id to a queue, or submit
-/// its job.
-pub(crate) async fn suspend() {
-    let mut has_waited = false;
-    let wait = |_: &mut task::Context<'_>| match std::mem::replace(&mut has_waited, true) {
-        true => Poll::Ready(()),
-        false => Poll::Pending,
-    };
-    std::future::poll_fn(wait).await;
 }
 
 /// Waits until `condition` returns something. It is tested at the end of every turn.
@@ -223,8 +162,12 @@ pub(crate) async fn sleep_until(at: Nanos) {
     }
 }
 
-async fn sleep(at: Nanos) {
-    with(|cx| cx.tasks.sleeping.push((at, cx.tasks.running)));
+/// Waits for the end of a turn, which comes at this time at the latest.
+pub(crate) async fn sleep(at: Nanos) {
+    with(|cx| {
+        cx.sleeping.push(cx.tasks.running_id());
+        cx.wake_at(at);
+    });
     suspend().await;
 }
 
@@ -234,8 +177,8 @@ pub(crate) async fn job<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     with(|cx| {
-        let id = cx.tasks.running;
-        let task = &mut cx.tasks.all[id];
+        let id = cx.tasks.running_id();
+        let task = &mut cx.tasks[id];
         if task.is_unwanted() {
             return;
         }
@@ -249,14 +192,18 @@ pub(crate) async fn job<T: Send + 'static>(
     *output.downcast().expect("the job returns this type")
 }
 
-/// The result of a job. Its owner polls it at the end of each turn.
+/// The result of a task. Its owner polls it at the end of each turn.
 pub(crate) struct Promise<T>(Rc<Cell<Option<T>>>);
 
-impl<T: Send + 'static> Promise<T> {
-    pub fn spawn(cx: &mut Context, lane: Lane, work: impl FnOnce() -> T + Send + 'static) -> Self {
+impl<T: 'static> Promise<T> {
+    pub fn spawn(cx: &mut Context, work: impl Future<Output = T> + 'static) -> Self {
         let result = Rc::new(Cell::new(None));
         let shared = Rc::clone(&result);
-        spawn(cx, async move { shared.set(Some(job(lane, work).await)) });
+        spawn(cx, async move {
+            shared.set(Some(work.await));
+            // A task that has slept ends after the owner's step in this turn.
+            with(|cx| cx.wake_at(cx.now));
+        });
         Self(result)
     }
 

@@ -15,5 +15,5 @@ pub use cluster::{Links, SimCluster};
 pub use driver::Driver;
 pub use host::{Host, handshake, newest_leader};
 #[cfg(test)]
-pub(crate) use test_cluster::Cluster;
+pub(crate) use test_cluster::{Cluster, client::Admin};
 pub use txn_source::TxnSource;

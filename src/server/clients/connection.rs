@@ -160,8 +160,8 @@ impl Connection {
             awaits_login: false,
             shows_frames: false,
             scan_hint: None,
-            most_in_flight_bytes: memory.connection_queued_bytes,
-            most_output_bytes: memory.connection_output_bytes,
+            most_in_flight_bytes: memory.connection_queued_bytes(),
+            most_output_bytes: memory.connection_output_bytes(),
             input_ended: false,
             closing: false,
             leaving: false,
@@ -175,8 +175,8 @@ impl Connection {
     /// Limits the connection to its share of `memory`.
     pub fn within(self, memory: &RequestMemory) -> Self {
         Self {
-            most_in_flight_bytes: memory.connection_queued_bytes,
-            most_output_bytes: memory.connection_output_bytes,
+            most_in_flight_bytes: memory.connection_queued_bytes(),
+            most_output_bytes: memory.connection_output_bytes(),
             ..self
         }
     }

@@ -255,7 +255,7 @@ mod tests {
         fn sizes_fit_the_memory(memory in from(LEAST_MEMORY), volume in from(64 * MIB)) {
             let sizes = derive(memory, volume, false);
             prop_assert!(sizes.memory_bytes() <= memory, "{sizes:?}");
-            prop_assert!(RequestMemory::of(sizes.requests).scans > 0);
+            prop_assert!(RequestMemory::of(sizes.requests).result_bytes > 0);
 
             let in_memory = derive(2 * memory, volume, true);
             prop_assert!(in_memory.memory_bytes() <= 2 * memory, "{in_memory:?}");

@@ -12,15 +12,13 @@ use super::context::Context;
 use crate::clients::client::{Client, ClientKey};
 use crate::observation::limit_hits::Limit;
 use beachdb_base::limits::SMALL_READ_BYTES;
+use beachdb_base::limits::reserve_for_small;
 use beachdb_proto::Response;
 use beachdb_proto::found_bytes;
 
 /// While memory is short, a client may leave its replies unread for this long. It is short enough
 /// that a waiting read gets the memory before the default deadline.
 pub(super) const UNREAD_NS: u64 = 5_000_000_000;
-/// Large results leave this fraction of the limit to small ones.
-const SMALL_FRACTION: usize = 16;
-
 /// Gives the node the counts against which it admits large reads.
 pub(super) fn report(cx: &mut Context, clients: &Clients) {
     let of_connection = |conn| clients.get(ClientKey::of(conn)).map_or(0, |it| it.counted_output);
@@ -35,7 +33,7 @@ pub(super) fn fits(cx: &Context, clients: &Clients, to: &Client, response: &Resp
     let fits = if bytes < SMALL_READ_BYTES {
         clients.output_bytes() + bytes <= limit || to.counted_output < SMALL_READ_BYTES
     } else {
-        clients.output_bytes() + bytes <= limit - limit / SMALL_FRACTION
+        clients.output_bytes() + bytes <= limit - reserve_for_small(limit)
     };
     fits || beachdb_base::planted!(OutputIsUnbounded)
 }

@@ -27,7 +27,7 @@ pub const ROSTER_ROWS: u8 = b'p';
 const ROW_VERSION: u8 = 1;
 /// The incarnation of a planned member.
 const PLANNED: u64 = 0;
-/// There is room for all members, and for as many planned ones.
+/// It suffices for all members, and for as many planned ones.
 const MAX_ENTRIES: usize = 2 * MAX_MEMBERS;
 
 /// A change that the leader still has to make.

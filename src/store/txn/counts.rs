@@ -59,7 +59,7 @@ impl Attempt<'_> {
             self.counting.tombstones = total;
             return Ok(None);
         }
-        // One reply to a watch must have room for the bounds, too.
+        // The bounds must fit in one reply to a watch, too.
         self.size.bytes += start.len() + end.len();
         Ok(Some(size.keys as u64))
     }

@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Every user can have this many tokens.
 const OWN_TOKENS: usize = 1_024;
-/// With [`TokenLimit::Many`], a user can have this many. That is room for 30,000 clients, and for
+/// With [`TokenLimit::Many`], a user can have this many. That is enough for 30,000 clients, and for
 /// the unused tokens of those that have restarted.
 const MAX_USER_TOKENS: usize = 40_000;
-/// If all users together have this many, those with more than [`OWN_TOKENS`] must make room.
+/// If all users together have this many, those with more than [`OWN_TOKENS`] lose some.
 const MAX_TOKENS: usize = 100_000;
 /// A limit is near if fewer places than this are free.
 const NEAR_TOKENS: usize = OWN_TOKENS / 2;

@@ -20,9 +20,9 @@ use super::commands::{busy, check_admin_again, check_leader};
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::requests::Requests;
-use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
+use crate::requests::table::Ticket;
 use announcements::Announcements;
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::address::Address;
@@ -34,6 +34,7 @@ use beachdb_raft::{self as raft, Change, Event, Raft};
 use beachdb_store::apply::Outcome;
 use beachdb_store::cluster::roster::Pending;
 use probes::Probes;
+use std::rc::Rc;
 
 mod announcements;
 mod probes;
@@ -51,8 +52,6 @@ pub(crate) struct Members {
     probes: Probes,
     announcements: Announcements,
     next_round: Nanos,
-    /// This turn has a tick. Only such a turn looks for work, because work always causes a tick.
-    has_tick: bool,
     /// The promotions and removals in the roster, and since when this node knows them.
     requested: Vec<((ReplicaId, Pending), Nanos)>,
 }
@@ -66,13 +65,13 @@ impl Members {
     pub fn probe(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         node: NodeId,
         address: &str,
         purpose: Purpose,
     ) -> Result<(), Refusal> {
         if !cx.replica.leads() {
-            return Err(cx.no_leader(arrival.opcode));
+            return Err(cx.no_leader(ticket.opcode));
         }
         let members = cx.replica.raft().membership();
         let is_member = members.member(node).is_some();
@@ -95,7 +94,8 @@ impl Members {
             ));
         }
 
-        let ticket = cx.admit(arrival)?;
+        cx.admit(ticket)?;
+        let ticket = Rc::clone(ticket);
         let late = format!("node {node} at {address} did not answer in time");
         ticket.late_message.set(Some(late.into()));
         self.probes.begin(cx, node, address, Some(ticket), purpose);
@@ -154,10 +154,14 @@ impl Members {
 
     /// Runs a round if one is due.
     pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests) {
-        if !std::mem::take(&mut self.has_tick) || self.next_round > cx.now || !self.has_work(cx) {
+        if !self.has_work(cx) {
             return;
         }
+        if self.next_round > cx.now {
+            return cx.wake_at(self.next_round);
+        }
         self.next_round = cx.now.plus(ROUND_NS);
+        cx.wake_at(self.next_round);
         cx.replica.lifecycle_mut().expire_listed_rival(cx.now);
 
         let announced = self.announcements.round(cx);
@@ -240,13 +244,14 @@ fn newly_proven(cx: &Context) -> Option<(ReplicaId, &str)> {
 }
 
 /// Proposes the change of an operator, who gets the reply when it is applied.
-pub(super) fn command(
+fn command(
     cx: &mut Context,
     requests: &mut Requests,
-    arrival: &Arrival,
+    ticket: &Ticket,
     change: Change,
 ) -> Result<(), Refusal> {
-    let ticket = cx.admit(arrival)?;
+    cx.admit(ticket)?;
+    let ticket = Rc::clone(ticket);
     requests.propose_command(cx, ticket, Event::ProposeChange(change));
     Ok(())
 }
@@ -255,7 +260,7 @@ pub(super) fn command(
 pub(super) fn promote(
     cx: &mut Context,
     requests: &mut Requests,
-    arrival: &Arrival,
+    ticket: &Ticket,
     node: NodeId,
 ) -> Result<(), Refusal> {
     check_leader(cx, requests)?;
@@ -265,24 +270,24 @@ pub(super) fn promote(
             "node {node} has not joined yet; start it on an empty data directory first"
         )));
     }
-    command(cx, requests, arrival, Change::Promote(member))
+    command(cx, requests, ticket, Change::Promote(member))
 }
 
 /// Removes a member or a planned member.
 pub(super) fn remove(
     cx: &mut Context,
     requests: &mut Requests,
-    arrival: &Arrival,
+    ticket: &Ticket,
     node: NodeId,
 ) -> Result<(), Refusal> {
     check_leader(cx, requests)?;
     let member = find(cx, node)?;
     if member.incarnation == 0 {
         let change = RosterChange { member, step: RosterStep::Remove };
-        return request(cx, requests, arrival, &change);
+        return request(cx, requests, ticket, &change);
     }
     check_removal(cx, member)?;
-    command(cx, requests, arrival, Change::Remove(member))
+    command(cx, requests, ticket, Change::Remove(member))
 }
 
 /// Refuses a removal after which a restored cluster that serves would wait for its majority again.
@@ -308,7 +313,7 @@ fn check_removal(cx: &Context, member: ReplicaId) -> Result<(), Refusal> {
 pub(super) fn request(
     cx: &mut Context,
     requests: &mut Requests,
-    arrival: &Arrival,
+    ticket: &Ticket,
     change: &RosterChange,
 ) -> Result<(), Refusal> {
     if let RosterStep::Address(address) = &change.step {
@@ -323,7 +328,7 @@ pub(super) fn request(
         check_removal(cx, change.member)?;
     }
 
-    requests.writes_mut().admit_own(cx, arrival, &change.to_batch())?;
+    requests.writes.admit_own(cx, ticket, &change.to_batch())?;
     log::info!("members: change requested change={:?}", change.to_string());
     Ok(())
 }
@@ -389,14 +394,6 @@ fn propose(cx: &mut Context, requests: &mut Requests, proposal: Event) {
 }
 
 impl Feature for Members {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        self.has_work(cx).then_some(self.next_round)
-    }
-
-    fn tick(&mut self, _: &mut Context) {
-        self.has_tick = true;
-    }
-
     fn drop_cancelled(&mut self, _cx: &mut Context) {
         self.probes.drop_cancelled();
     }

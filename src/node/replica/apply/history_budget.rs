@@ -20,7 +20,7 @@ const FULL_MEASURE_EVERY_NS: u64 = 1_000_000_000;
 /// The same while the history may exceed the free space.
 pub(super) const CROWDED_MEASURE_EVERY_NS: u64 = 250_000_000;
 /// The history takes one of this many parts of the free space. Its rewrite needs the other one.
-const ROOM_SHARE: u64 = 2;
+const FREE_SPACE_SHARE: u64 = 2;
 /// A full node keeps a history that is smaller than one of this many parts of its reserve.
 const RESERVE_SHARE: u64 = 64;
 /// Unit tests need a budget that few writes exceed.
@@ -54,10 +54,11 @@ impl Budget {
         space: &Space,
         now: Nanos,
     ) -> Option<SequenceNumber> {
-        let room = space.free_bytes()?.saturating_sub(core.config.reserve_bytes) / ROOM_SHARE;
+        let free_share =
+            space.free_bytes()?.saturating_sub(core.config.reserve_bytes) / FREE_SPACE_SHARE;
         if self.job.is_some() || self.next_job <= now {
-            if core.machine.snapshot_bytes() > room {
-                let bytes = room.max(usual_bytes(core, space));
+            if core.machine.snapshot_bytes() > free_share {
+                let bytes = free_share.max(usual_bytes(core, space));
                 self.floor_for(core, now, bytes, CROWDED_MEASURE_EVERY_NS);
             }
             self.next_job = now.plus(CROWDED_MEASURE_EVERY_NS);

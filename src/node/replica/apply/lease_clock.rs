@@ -12,10 +12,10 @@
 //! therefore loses only the time without a leader. A restarted node cannot know when it received
 //! the entry, so the leader writes checkpoints.
 //!
-//! A leader whose disk has no room even for renewals refuses them, but remembers them. It writes no
-//! CLOCK entry, which would end their leases. It revokes only the expired leases that no client has
-//! tried to renew. Its successor knows nothing of these renewals, so it does not count a long time
-//! without entries.
+//! A leader whose disk has no space even for renewals refuses them, but remembers them. It writes
+//! no CLOCK entry, which would end their leases. It revokes only the expired leases that no client
+//! has tried to renew. Its successor knows nothing of these renewals, so it does not count a long
+//! time without entries.
 //!
 //! Invariants:
 //! - The time in an entry is taken after all of its renewals have arrived. So a lease lasts for its
@@ -116,7 +116,7 @@ pub(crate) struct LeaseClock {
     /// The rounds that wait for the next entry, and their leases.
     rounds: BTreeSet<u64>,
     ids: BTreeSet<LeaseId>,
-    /// The leases whose renewal had no room on the disk, with the time until which it would last.
+    /// The leases whose renewal had no space on the disk, with the time until which it would last.
     unlogged: BTreeMap<LeaseId, u64>,
     /// The highest urgency of these rounds.
     urgency: Urgency,
@@ -209,7 +209,7 @@ impl LeaseClock {
         }
     }
 
-    /// Remembers renewals for which the disk has no room.
+    /// Remembers renewals for which the disk has no space.
     pub fn keep_unlogged(&mut self, core: &Core, now: Nanos, ids: &[LeaseId]) {
         let now_ms = self.now_ms(now);
         for id in ids {
@@ -219,7 +219,7 @@ impl LeaseClock {
         }
     }
 
-    /// Revokes an expired lease that no client has tried to renew, while the leader has no room
+    /// Revokes an expired lease that no client has tried to renew, while the leader has no space
     /// for renewals. The nodes that wait for a round repeat it.
     fn revoke_abandoned(&mut self, core: &Core, now: Nanos) -> Option<WriteBatch> {
         let waiting = Vec::from_iter(std::mem::take(&mut self.ids));
@@ -300,7 +300,7 @@ impl LeaseClock {
         }
         self.is_revoking = false;
 
-        // The renewals that had no room join this entry, which could otherwise end their leases.
+        // The renewals that had no space join this entry, which could otherwise end their leases.
         const { assert!(MAX_LEASES <= MAX_RENEWED_LEASES) };
         let now_ms = self.now_ms(now);
         if !self.unlogged.is_empty() {
@@ -315,7 +315,7 @@ impl LeaseClock {
         if self.is_in_flight(core) && core.replicated.leases().next_due_ms().is_some_and(is_due) {
             return None;
         }
-        // Renewals write rows, so they wait for room like other writes. Nothing ends meanwhile.
+        // Renewals write rows, so they wait for a flush like other writes. Nothing ends meanwhile.
         if !self.ids.is_empty()
             && core.machine.write_room() != WriteRoom::Ok
             && core.machine.read_only_reason().is_none()

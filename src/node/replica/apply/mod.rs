@@ -15,8 +15,8 @@
 //!
 //! Apply *pauses* in these cases:
 //! - A snapshot is being installed.
-//! - The state machine has no room until a flush ends. A follower's log then grows up to a limit. A
-//!   leader pauses only after an entry that has deleted many keys, because admission reserves room
+//! - The memtables are full until a flush ends. A follower's log then grows up to a limit. A
+//!   leader pauses only after an entry that has deleted many keys, because admission reserves memory
 //!   for its other writes. A replay does not pause if the flush waits for disk space: it rebuilds
 //!   the memtables from before the restart, and can serve reads.
 //! - There are more range deletes than compaction keeps up with. A leader limits those that it
@@ -241,7 +241,7 @@ impl Applier {
             return true;
         }
 
-        // Admission has reserved the room for a leader's writes, but only for their own bytes.
+        // Admission has reserved the memory for a leader's writes, but only for their own bytes.
         let is_admitted = core.raft.role() == Role::Leader && self.has_caught_up(core);
         if (is_admitted && !self.has_deleted_many) || core.machine.write_room() == WriteRoom::Ok {
             return false;

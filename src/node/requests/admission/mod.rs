@@ -5,9 +5,8 @@
 //! An admitted request gets a [`Reservation`]. The request itself is in the [table](super::table);
 //! the *queue* in this module only counts the reservations and their memory.
 //!
-//! - The queue has limits on requests, bytes, and the expected wait ([`service_rate`]).
-//! - A user with many requests is refused before one with few ([`shares`]).
-//! - Watches have a separate limit, which users share ([`watch_places`]).
+//! - Users share the [`budget`] of requests, watches, and the results of long reads.
+//! - The queue has a limit on the expected wait ([`service_rate`]).
 //! - A large read waits until there is memory for its reply ([`reply_memory`]).
 //! - Writes slow down while flush and compaction lag
 //!   ([`throttle`](crate::requests::writes::throttle)).
@@ -36,20 +35,23 @@
 //! - Watches are not in the queue, because they wait for changes and not for the node. They have
 //!   limits of their own, and neither their number nor their time affects other requests.
 
+use crate::requests::Slot;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::reads::size::ReadSize;
 use crate::{Origin, Outcomes};
 use beachdb_base::Nanos;
-use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb_base::trace::{Stage, StageStats};
+use beachdb_base::limits::{RequestMemory, reserve_for_others, reserve_for_small};
+use beachdb_base::trace::StageStats;
 use beachdb_proto as proto;
-use beachdb_proto::{Cause, Command, Refusal};
+use beachdb_proto::{Cause, Refusal};
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
+use budget::{Budget, Holder, Part, Priority};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 pub mod access;
+mod budget;
 pub mod fair_queue;
 pub mod hello;
 mod overload_trace;
@@ -57,16 +59,11 @@ pub mod regions;
 mod reply_memory;
 pub mod service_rate;
 pub mod session_pace;
-pub mod shares;
-mod watch_places;
 
-use access::Caller;
 use overload_trace::OverloadTrace;
 use reply_memory::ReplyMemory;
 use service_rate::{RETRY_AFTER_MS_MAX, ServiceRate, WINDOW_NS, Wait};
 use session_pace::SessionPace;
-use shares::Shares;
-use watch_places::{Holder, Places, WatchPlaces};
 
 /// The longest expected wait with which a request is admitted while `STANDING_QUEUE_REQUESTS` of
 /// its kind are queued. If the wait would be longer, or longer than half of the time to the
@@ -88,10 +85,10 @@ const LARGE_READ_QUEUE: usize = 4;
 /// The number of queues; see [`queue_of`].
 const QUEUES: usize = 5;
 
-/// Requests up to this size may use the reserve, so that large requests cannot crowd them out.
-const SHORT_REQUEST_BYTES: usize = 1 << 10;
-/// The reserve for short requests is the queue's byte limit divided by this number.
-const SHORT_FRACTION: usize = 16;
+/// Requests up to this size are small, so large ones cannot crowd them out.
+const SMALL_REQUEST_BYTES: usize = 1 << 10;
+/// What a watch takes in memory, in addition to three times its request.
+const WATCH_BYTES: usize = 640;
 
 /// What a request takes from the limits.
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,18 +105,15 @@ pub(crate) struct Claim {
 
 impl Claim {
     /// For a request that holds its bytes as they have arrived.
-    pub fn of(arrival: &Arrival) -> Self {
-        Self { bytes: arrival.bytes, ..Self::default() }
+    pub fn of(ticket: &Slot) -> Self {
+        Self { bytes: ticket.bytes, ..Self::default() }
     }
 }
 
 /// The sum of all reservations, and the speed at which they return.
 #[derive(Debug)]
 struct Load {
-    requests: usize,
-    bytes: usize,
-    shares: Shares,
-    watches: WatchPlaces,
+    budget: Budget,
     range_deletes: usize,
     /// Grants of leases.
     grants: usize,
@@ -132,10 +126,11 @@ struct Load {
 #[derive(Debug)]
 pub(crate) struct Reservation {
     load: Rc<RefCell<Load>>,
-    user: UserId,
-    conn: u64,
+    holder: Holder,
     opcode: Opcode,
     bytes: usize,
+    /// The memory for its result, while it is a long read at work.
+    result_bytes: Cell<Option<usize>>,
     range_deletes: usize,
     /// The size of a read that has had to wait.
     size: Cell<Option<ReadSize>>,
@@ -166,9 +161,16 @@ impl Reservation {
         let load = &mut *self.load.borrow_mut();
         load.waits[from].queued -= 1;
         load.waits[to].queued += 1;
-        load.shares.remove(self.user, from, self.bytes);
-        load.shares.add(self.user, to, self.bytes);
         size
+    }
+
+    /// Replaces the memory that is reserved for its result.
+    pub fn reserve_result(&self, bytes: usize) {
+        let budget = &mut self.load.borrow_mut().budget;
+        if let Some(before) = self.result_bytes.replace(Some(bytes)) {
+            budget.remove(Part::Results, self.holder, before);
+        }
+        budget.add(Part::Results, self.holder, bytes);
     }
 
     /// The request has cost almost nothing, so it does not count towards the service rate.
@@ -188,14 +190,15 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         let load = &mut *self.load.borrow_mut();
         if self.opcode == Opcode::Watch {
-            return load.watches.remove(Holder::of(self.user, self.conn), self.bytes);
+            return load.budget.remove(Part::Watches, self.holder, self.bytes);
+        }
+        load.budget.remove(Part::Requests, self.holder, self.bytes);
+        if let Some(bytes) = self.result_bytes.get() {
+            load.budget.remove(Part::Results, self.holder, bytes);
         }
 
         let queue = self.queue();
-        load.requests -= 1;
         load.grants -= usize::from(self.opcode == Opcode::LeaseGrant);
-        load.bytes -= self.bytes;
-        load.shares.remove(self.user, queue, self.bytes);
         load.range_deletes -= self.range_deletes;
         load.waits[queue].queued -= 1;
         if self.is_served.get() {
@@ -224,7 +227,7 @@ pub(crate) enum BusyReason {
     /// - the limit on new sessions;
     /// - the sequence number that a stale read names, which is not applied here yet.
     Turn,
-    /// Clients have not read their earlier replies yet, so there is no room for the result of a
+    /// Clients have not read their earlier replies yet, so there is no memory for the result of a
     /// read.
     Output,
 }
@@ -307,51 +310,6 @@ pub struct QueueStatus {
     pub retry_after_ms: u32,
 }
 
-/// The bytes that an admin command counts as in the queue.
-const COMMAND_BYTES: usize = 256;
-
-/// A request that arrives.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Arrival {
-    pub origin: Origin,
-    pub user: UserId,
-    pub opcode: Opcode,
-    pub deadline: Nanos,
-    pub received_at: Nanos,
-    pub bytes: usize,
-}
-
-impl Arrival {
-    pub const fn new(conn: u64, user: UserId, command: &Command<'_>) -> Self {
-        let Command { id, deadline, received_at, bytes, .. } = *command;
-        let origin = Origin { conn, request_id: id };
-        Self { origin, user, opcode: command.operation.opcode(), deadline, received_at, bytes }
-    }
-
-    /// The arrival of an operator's command, which counts as a small write.
-    pub const fn of_command(now: Nanos, origin: Origin, deadline: Nanos) -> Self {
-        Self {
-            origin,
-            user: UserId(0),
-            opcode: Opcode::Admin,
-            deadline,
-            received_at: now,
-            bytes: COMMAND_BYTES,
-        }
-    }
-
-    pub const fn caller(&self) -> Caller {
-        Caller { conn: self.origin.conn, user: self.user }
-    }
-
-    /// The request's time from its arrival until `now`, by stage.
-    pub fn path(&self, now: Nanos) -> Breakdown {
-        let mut path = Breakdown::begun(self.received_at, self.bytes);
-        path.until(Stage::Parse, now);
-        path
-    }
-}
-
 /// From this number of waiting writes, lagging watches leave time for them.
 const MANY_WRITES: usize = 16;
 
@@ -363,9 +321,6 @@ pub(crate) struct Admission {
     pub session_pace: SessionPace,
     pub reply_memory: ReplyMemory,
 
-    max_requests: usize,
-    max_bytes: usize,
-    max_watch_bytes: usize,
     load: Rc<RefCell<Load>>,
 
     pub stages: StageStats,
@@ -374,19 +329,17 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Changes the limits on the bytes of all requests, and of all watches.
-    pub fn set_memory(&mut self, memory: &beachdb_base::limits::RequestMemory) {
-        self.max_bytes = memory.queued_bytes;
-        self.max_watch_bytes = memory.watch_bytes();
-        self.load.borrow_mut().shares.set_max_bytes(memory.queued_bytes);
+    /// Changes the limits on memory.
+    pub fn set_memory(&mut self, memory: &RequestMemory) {
+        let budget = &mut self.load.borrow_mut().budget;
+        budget.set_limits(budget.limit(Part::Requests).count, memory);
     }
 
-    pub fn new(max_requests: usize, max_bytes: usize) -> Self {
+    pub fn new(max_requests: usize, memory: RequestMemory) -> Self {
+        let mut budget = Budget::default();
+        budget.set_limits(max_requests, &memory);
         let load = Load {
-            requests: 0,
-            bytes: 0,
-            shares: Shares::new(max_requests, max_bytes),
-            watches: WatchPlaces::default(),
+            budget,
             range_deletes: 0,
             grants: 0,
             rate: ServiceRate::default(),
@@ -399,9 +352,7 @@ impl Admission {
             overload: OverloadTrace::default(),
             session_pace: SessionPace::default(),
             reply_memory: ReplyMemory::default(),
-            max_requests,
-            max_bytes,
-            max_watch_bytes: max_bytes / 2,
+
             load: Rc::new(RefCell::new(load)),
             stages: StageStats::default(),
             counters: RequestCounters::default(),
@@ -415,58 +366,70 @@ impl Admission {
     pub fn reserve(
         &mut self,
         now: Nanos,
-        arrival: &Arrival,
+        ticket: &Slot,
         claim: Claim,
         is_light: impl FnOnce(usize) -> bool,
     ) -> Result<Reservation, Refusal> {
-        let Arrival { origin: Origin { conn, .. }, user, opcode, .. } = *arrival;
+        let Slot { origin: Origin { conn, .. }, user, opcode, .. } = *ticket;
         let Claim { mut bytes, size, range_deletes, is_poll } = claim;
-        self.check_deadline(now, arrival)?;
+        self.check_deadline(now, ticket)?;
 
-        if opcode == Opcode::Watch {
-            let holder = Holder::of(user, conn);
-            let checked =
-                self.load.borrow().watches.check(holder, bytes, is_poll, self.max_watches());
-            bytes = checked.map_err(|message| {
-                self.busy(
-                    proto::Effect::None,
-                    BusyReason::Queue,
-                    RETRY_AFTER_MS_MAX as u32,
-                    message,
-                )
-            })?;
-            self.load.borrow_mut().watches.add(holder, bytes);
+        let part = if opcode == Opcode::Watch { Part::Watches } else { Part::Requests };
+        let holder = Holder::of(part, user, conn);
+        let queue = queue_of(opcode, size);
+        let checked = if part == Part::Watches {
+            bytes = WATCH_BYTES + 3 * bytes;
+            self.check_watch(holder, bytes, is_poll)
         } else {
-            let queue = queue_of(opcode, size);
-            self.check_queue(now, arrival, queue, bytes, is_light).map_err(|(ms, message)| {
-                self.busy(proto::Effect::refused(opcode), BusyReason::Queue, ms, message)
-            })?;
-            let load = &mut *self.load.borrow_mut();
-            load.requests += 1;
+            self.check_queue(now, ticket, holder, queue, bytes, is_light)
+        };
+        if let Err((ms, message)) = checked {
+            return Err(self.busy(proto::Effect::refused(opcode), BusyReason::Queue, ms, message));
+        }
+
+        let load = &mut *self.load.borrow_mut();
+        load.budget.add(part, holder, bytes);
+        if part == Part::Requests {
             load.grants += usize::from(opcode == Opcode::LeaseGrant);
-            load.bytes += bytes;
-            load.shares.add(user, queue, bytes);
             load.range_deletes += range_deletes;
             load.waits[queue].queued += 1;
         }
+        Ok(Reservation {
+            load: Rc::clone(&self.load),
+            holder,
+            opcode,
+            bytes,
+            result_bytes: Cell::new(None),
+            range_deletes,
+            size: Cell::new(size),
+            is_served: Cell::new(true),
+        })
+    }
 
-        let (load, size, is_served) = (Rc::clone(&self.load), Cell::new(size), Cell::new(true));
-        Ok(Reservation { load, user, conn, opcode, bytes, range_deletes, size, is_served })
+    /// Whether a long read of this user may reserve `bytes` for its result.
+    pub fn has_result_memory(&self, user: UserId, size: ReadSize, bytes: usize) -> bool {
+        let priority = if size == ReadSize::Small { Priority::Small } else { Priority::Large };
+        self.load.borrow().budget.fits(
+            Part::Results,
+            Holder::of(Part::Results, user, 0),
+            priority,
+            bytes,
+        )
     }
 
     /// Refuses a request whose deadline has already passed.
-    fn check_deadline(&mut self, now: Nanos, arrival: &Arrival) -> Result<(), Refusal> {
-        if arrival.deadline > now {
+    fn check_deadline(&mut self, now: Nanos, ticket: &Slot) -> Result<(), Refusal> {
+        if ticket.deadline > now {
             return Ok(());
         }
 
         self.counters.expired_at_admission += 1;
-        let late_ms = now.since(arrival.deadline) / 1_000_000;
+        let late_ms = now.since(ticket.deadline) / 1_000_000;
         let message =
             format!("the deadline passed before the node accepted the request ({late_ms} ms late)");
         Err(Refusal::new(
             ErrorCode::DeadlineExceeded,
-            proto::Effect::refused(arrival.opcode),
+            proto::Effect::refused(ticket.opcode),
             message,
         ))
     }
@@ -482,15 +445,34 @@ impl Admission {
         self.load.borrow().waits[WRITE_QUEUE].queued >= MANY_WRITES
     }
 
-    const fn max_watches(&self) -> Places {
-        Places { watches: self.max_requests, bytes: self.max_watch_bytes }
-    }
-
     /// Whether watches use more than half of their limit, in number or in bytes.
     pub fn has_many_watches(&self) -> bool {
-        let total = self.load.borrow().watches.total();
-        let limit = self.max_watches();
-        total.watches > limit.watches / 2 || total.bytes > limit.bytes / 2
+        let budget = &self.load.borrow().budget;
+        let (total, limit) = (budget.total(Part::Watches), budget.limit(Part::Watches));
+        total.count > limit.count / 2 || total.bytes > limit.bytes / 2
+    }
+
+    /// Refuses a watch that exceeds the share of its holder. The error is as in `check_queue`.
+    fn check_watch(
+        &self,
+        holder: Holder,
+        bytes: usize,
+        is_poll: bool,
+    ) -> Result<(), (u32, String)> {
+        let budget = &self.load.borrow().budget;
+        let priority = if is_poll { Priority::Poll } else { Priority::Small };
+        if budget.fits(Part::Watches, holder, priority, bytes) {
+            return Ok(());
+        }
+
+        let (total, own) = (budget.total(Part::Watches), budget.held(Part::Watches, holder));
+        let whose = if matches!(holder, Holder::User(_)) { "user" } else { "connection" };
+        let message = format!(
+            "{} watches with {} bytes wait for changes, and {} of them belong to this {whose}; use \
+             another node, or watch one range instead of several keys",
+            total.count, total.bytes, own.count
+        );
+        Err((RETRY_AFTER_MS_MAX as u32, message))
     }
 
     /// Refuses a request if the queue is full, or if it would wait for too long. The error has
@@ -498,30 +480,35 @@ impl Admission {
     fn check_queue(
         &self,
         now: Nanos,
-        arrival: &Arrival,
+        ticket: &Slot,
+        holder: Holder,
         queue: usize,
         bytes: usize,
         is_light: impl FnOnce(usize) -> bool,
     ) -> Result<(), (u32, String)> {
-        let Arrival { user, opcode, deadline, .. } = *arrival;
+        let Slot { opcode, deadline, .. } = *ticket;
         let load = self.load.borrow();
 
-        // 1. Check the fixed limits. They are doubled for a privileged request. A heavy user and a
-        //    large request must each leave a reserve for others.
-        let factor = if is_privileged(opcode) { 2 } else { 1 };
-        let max_bytes = self.part_of(self.max_bytes, user);
-        let reserved = if bytes > SHORT_REQUEST_BYTES { max_bytes / SHORT_FRACTION } else { 0 };
-        let exceeds_requests = load.requests / factor >= self.part_of(self.max_requests, user);
-        let exceeds_bytes = (load.bytes + bytes) / factor > max_bytes - reserved;
-        // A request that exceeds the whole limit is admitted if it is alone. On a small node, that
-        // is an ordinary size, so it may also pass a few short requests. The size of a frame bounds
-        // it.
-        let is_alone = load.requests == 0
-            || bytes > max_bytes - reserved && load.bytes < reserved.min(bytes / SHORT_FRACTION);
-        if exceeds_requests || (exceeds_bytes && !is_alone) {
-            let message =
-                format!("{} requests with {} bytes are queued", load.requests, load.bytes);
-            return Err((0, message));
+        // 1. Check the budget.
+        let priority = match bytes {
+            _ if is_privileged(opcode) => Priority::Privileged,
+            ..=SMALL_REQUEST_BYTES => Priority::Small,
+            _ => Priority::Large,
+        };
+        if !load.budget.fits(Part::Requests, holder, priority, bytes) {
+            // A request that exceeds the whole limit is admitted if it is alone. On a small node,
+            // that is an ordinary size, so it may also pass a few small requests. The size of a
+            // frame bounds it.
+            let (total, limit) =
+                (load.budget.total(Part::Requests), load.budget.limit(Part::Requests));
+            let for_small = reserve_for_small(limit.bytes);
+            let is_alone =
+                total.count == 0 || bytes + for_small > limit.bytes && total.bytes < for_small;
+            if !is_alone || total.count >= limit.count {
+                let message =
+                    format!("{} requests with {} bytes are queued", total.count, total.bytes);
+                return Err((0, message));
+            }
         }
 
         // 2. Estimate the wait in this request's queue, and the wait that its deadline allows.
@@ -536,7 +523,7 @@ impl Admission {
         if load.waits[queue].stands()
             && !is_privileged(opcode)
             && wait_ns > max_wait_ns
-            && !load.shares.is_light(user, queue, queued)
+            && !load.budget.is_light(holder, queued)
             && !is_light(queued)
         {
             let wait_ms = wait_ns / 1_000_000;
@@ -554,9 +541,10 @@ impl Admission {
         self.load.borrow().grants
     }
 
-    /// How much of a limit this user may fill.
+    /// How much of a limit on bytes this user may fill.
     pub fn part_of(&self, limit: usize, user: UserId) -> usize {
-        self.load.borrow().shares.part_of(limit, user)
+        let own = self.load.borrow().budget.held(Part::Requests, Holder::User(user));
+        limit - reserve_for_others(own.bytes, limit)
     }
 
     /// The `BUSY` reply. Its time to retry follows from the measured service rate, and is at least
@@ -582,15 +570,14 @@ impl Admission {
 
     /// The memory of all reservations.
     pub fn reserved_bytes(&self) -> usize {
-        let load = self.load.borrow();
-        load.bytes + load.watches.total().bytes
+        self.load.borrow().budget.reserved_bytes()
     }
 
     /// Watches without an answer, and their memory.
     #[cfg(test)]
     pub fn watches(&self) -> (usize, usize) {
-        let Places { watches, bytes } = self.load.borrow().watches.total();
-        (watches, bytes)
+        let total = self.load.borrow().budget.total(Part::Watches);
+        (total.count, total.bytes)
     }
 
     /// Range deletes of the admitted writes that are not finished.
@@ -618,11 +605,11 @@ impl Admission {
 
     /// Measures the service rate; called every turn.
     pub fn turn(&mut self, now: Nanos) {
-        let Load { waits, rate, requests, .. } = &mut *self.load.borrow_mut();
+        let Load { waits, rate, budget, .. } = &mut *self.load.borrow_mut();
         waits.iter_mut().for_each(Wait::end_group);
 
         // The estimates change only at the end of a measurement window.
-        if let Some(window_ns) = rate.turn(now, *requests > 0) {
+        if let Some(window_ns) = rate.turn(now, budget.total(Part::Requests).count > 0) {
             waits.iter_mut().for_each(|wait| wait.turn(now, window_ns));
         }
     }
@@ -630,24 +617,25 @@ impl Admission {
     /// The time in which half of the queue will have been served, at the recent rate.
     pub fn retry_after_ms(&self) -> u32 {
         let load = self.load.borrow();
-        load.rate.retry_after_ms(load.requests, load.bytes)
+        let total = load.budget.total(Part::Requests);
+        load.rate.retry_after_ms(total.count, total.bytes)
     }
 
     pub fn queue(&self) -> QueueStatus {
         let load = self.load.borrow();
+        let (total, limit) = (load.budget.total(Part::Requests), load.budget.limit(Part::Requests));
         QueueStatus {
-            requests: load.requests as u64,
-            bytes: load.bytes as u64,
-            max_requests: self.max_requests as u64,
-            max_bytes: self.max_bytes as u64,
+            requests: total.count as u64,
+            bytes: total.bytes as u64,
+            max_requests: limit.count as u64,
+            max_bytes: limit.bytes as u64,
             served_per_s: load.rate.requests_per_s,
             retry_after_ms: self.retry_after_ms(),
         }
     }
 }
 
-/// Whether a request may exceed the limits. An operator may have to relieve the overload, and a
-/// lease expires if its renewal is refused.
+/// Whether a request is [privileged](Priority::Privileged).
 const fn is_privileged(opcode: Opcode) -> bool {
     matches!(opcode, Opcode::Admin | Opcode::LeaseRenew)
 }
@@ -667,14 +655,33 @@ const fn queue_of(opcode: Opcode, size: Option<ReadSize>) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::requests::Slot;
+    use beachdb_base::trace::Stage;
+
+    fn limited(max_requests: usize, queued_bytes: usize) -> Admission {
+        Admission::new(max_requests, RequestMemory { queued_bytes, ..RequestMemory::default() })
+    }
+
+    #[derive(Clone, Copy)]
+    struct Arrival {
+        origin: Origin,
+        opcode: Opcode,
+        deadline: Nanos,
+        bytes: usize,
+    }
+
+    impl Arrival {
+        fn slot(self, now: Nanos) -> Slot {
+            let Self { origin, opcode, deadline, bytes } = self;
+            Slot::new(now, origin, UserId::default(), opcode, Nanos(0)..deadline, bytes)
+        }
+    }
 
     fn arrival(conn: u64, request_id: u64) -> Arrival {
         Arrival {
             origin: Origin { conn, request_id },
-            user: UserId::default(),
             opcode: Opcode::Put,
             deadline: Nanos(1_000),
-            received_at: Nanos(0),
             bytes: 10,
         }
     }
@@ -691,7 +698,8 @@ mod tests {
 
     impl Admission {
         fn admit(&mut self, now: Nanos, arrival: &Arrival) -> Result<&'static Ticket, Refusal> {
-            let reserved = self.reserve(now, arrival, Claim::of(arrival), |_| false)?;
+            let slot = arrival.slot(now);
+            let reserved = self.reserve(now, &slot, Claim::of(&slot), |_| false)?;
             Ok(Box::leak(Box::new(Ticket(RefCell::new(Some(reserved)), now))))
         }
     }
@@ -717,15 +725,15 @@ mod tests {
     #[test]
     fn what_is_refused_at_the_door_waited_there_since_it_came() {
         let late = arrival(1, 7);
-        let refused = Admission::new(10, 1_000).admit(Nanos(3_000), &late).unwrap_err();
+        let refused = limited(10, 1_000).admit(Nanos(3_000), &late).unwrap_err();
         assert_eq!(code(refused).0, ErrorCode::DeadlineExceeded);
-        let path = late.path(Nanos(3_000));
+        let path = late.slot(Nanos(3_000)).path.into_inner();
         assert_eq!((path.of(Stage::Parse), path.total(), path.request_bytes()), (3_000, 3_000, 10));
     }
 
     #[test]
     fn the_queue_is_bounded_in_requests_and_bytes_until_they_finish() {
-        let mut admission = Admission::new(3, 25);
+        let mut admission = limited(3, 25);
         let first = admission.admit(Nanos(1), &arrival(1, 1)).unwrap();
         admission.admit(Nanos(1), &arrival(1, 2)).unwrap();
         assert_eq!(
@@ -742,15 +750,15 @@ mod tests {
         assert_eq!(admission.counters.busy, 2);
     }
 
-    /// The queue keeps room for admin requests and renewals after clients have filled it, and that
-    /// room is limited too.
+    /// The queue keeps a reserve for admin requests and renewals after clients have filled it, and
+    /// that reserve is limited too.
     #[test]
     fn an_operator_is_let_in_when_the_queue_is_full() {
         let limits = [(2, 1_000), (1_000, 20)];
         let cases =
             [Opcode::Admin, Opcode::LeaseRenew].map(|opcode| limits.map(|limit| (opcode, limit)));
         for (privileged, (max_requests, max_bytes)) in cases.into_iter().flatten() {
-            let mut admission = Admission::new(max_requests, max_bytes);
+            let mut admission = limited(max_requests, max_bytes);
             let mut fill = |opcode: Opcode| {
                 let ask = |id| Arrival { opcode, ..arrival(opcode as u64, id) };
                 let admitted = (0..2).all(|id| admission.admit(Nanos(1), &ask(id)).is_ok());
@@ -765,7 +773,7 @@ mod tests {
     #[test]
     fn what_nobody_waited_for_says_nothing_of_how_fast_others_are_served() {
         let get = |id: u64| Arrival { opcode: Opcode::Get, deadline: at(60_000), ..arrival(1, id) };
-        let mut admission = Admission::new(100_000, 1 << 30);
+        let mut admission = limited(100_000, 1 << 30);
         let tickets: Vec<_> =
             (0..5_000).map(|id| admission.admit(at(100), &get(id)).unwrap()).collect();
         admission.turn(at(100));
@@ -782,7 +790,7 @@ mod tests {
     #[test]
     fn what_a_standing_queue_cannot_serve_in_time_is_refused_before_anybody_has_waited_for_long() {
         let get = |id: u64| Arrival { opcode: Opcode::Get, deadline: at(60_000), ..arrival(1, id) };
-        let mut admission = Admission::new(100_000, 1 << 30);
+        let mut admission = limited(100_000, 1 << 30);
         let tickets: Vec<_> =
             (0..3_000).map(|id| admission.admit(at(100), &get(id)).unwrap()).collect();
         admission.turn(at(100));
@@ -811,7 +819,7 @@ mod tests {
             deadline: at(ms + patience_ms),
             ..arrival(1, id)
         };
-        let mut admission = Admission::new(100_000, 1 << 30);
+        let mut admission = limited(100_000, 1 << 30);
         let queued = STANDING_QUEUE_REQUESTS as u64;
         let tickets: Vec<_> =
             (0..=queued).map(|id| admission.admit(at(0), &get(id, 0, 9_000)).unwrap()).collect();
@@ -855,7 +863,7 @@ mod tests {
     #[test]
     fn gets_do_not_wait_behind_scans_nor_do_scans_go_as_fast_as_gets() {
         let ask = |opcode, id| Arrival { opcode, deadline: at(60_000), ..arrival(1, id) };
-        let mut admission = Admission::new(100_000, 1 << 30);
+        let mut admission = limited(100_000, 1 << 30);
         let scans: Vec<_> = (0..3_000)
             .map(|id| admission.admit(at(100), &ask(Opcode::Scan, id)).unwrap())
             .collect();
@@ -880,7 +888,7 @@ mod tests {
     #[test]
     fn a_scan_that_takes_long_by_itself_does_not_keep_the_next_one_out() {
         let ask = |opcode, id| Arrival { opcode, deadline: at(60_000), ..arrival(1, id) };
-        let mut admission = Admission::new(100_000, 1 << 30);
+        let mut admission = limited(100_000, 1 << 30);
         for id in 0..=STANDING_QUEUE_WRITES as u64 {
             admission.admit(at(0), &ask(Opcode::Put, id)).unwrap();
         }
@@ -898,7 +906,7 @@ mod tests {
         // The request ends the window in which it is answered, or the loop sleeps in the middle of
         // that window.
         for window_begins in [0, 7_950] {
-            let mut admission = Admission::new(100_000, 1 << 30);
+            let mut admission = limited(100_000, 1 << 30);
             let slow = admission.admit(at(0), &get(0)).unwrap();
             admission.turn(at(window_begins));
             slow.reply(at(8_000));
@@ -918,7 +926,7 @@ mod tests {
 
     /// This many requests are queued when a window begins, at 100 ms.
     fn with_4000_puts() -> (Admission, Vec<&'static Ticket>) {
-        let mut admission = Admission::new(100_000, 1 << 30);
+        let mut admission = limited(100_000, 1 << 30);
         let admit = |id| admission.admit(at(100), &patient_put(id)).unwrap();
         let puts = (0..4_000).map(admit).collect();
         admission.turn(at(100));
@@ -952,7 +960,7 @@ mod tests {
     #[test]
     fn what_an_operator_waits_for_is_no_wait_in_the_queue() {
         let ask = |opcode, id| Arrival { opcode, deadline: at(60_000), ..arrival(1, id) };
-        let mut admission = Admission::new(100_000, 1 << 30);
+        let mut admission = limited(100_000, 1 << 30);
         let checkpoint = admission.admit(at(0), &ask(Opcode::Admin, 5_000)).unwrap();
         checkpoint.reply(at(50_000));
         admission.turn(at(50_000));

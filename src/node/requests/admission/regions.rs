@@ -18,7 +18,6 @@
 
 use crate::Action;
 use crate::replica::Replica;
-use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;
 use crate::requests::table::Slot;
@@ -36,7 +35,7 @@ pub(crate) type Routers = BTreeSet<u64>;
 /// them.
 pub(crate) fn check_applied_txn(replica: &Replica, ticket: &Slot) -> Result<(), Refusal> {
     let range = replica.rows().regions().range();
-    if ticket.txn.as_ref().is_none_or(|txn| txn.reads() == 0 || range.check_txn(txn).is_ok()) {
+    if ticket.txn().is_none_or(|txn| txn.reads() == 0 || range.check_txn(txn).is_ok()) {
         return Ok(());
     }
     let message = "the transaction was applied, but it cannot return its reads, because a split has moved some of its keys";
@@ -60,15 +59,15 @@ pub(crate) fn reply(cx: &mut Context, conn: u64) -> Response {
 /// checked only when they are executed.
 pub(crate) fn check_region(
     cx: &Context,
-    arrival: &Arrival,
+    ticket: &Slot,
     command: &Command<'_>,
 ) -> Result<(), Refusal> {
     let Region { id, range, .. } = cx.replica.rows().regions().own();
     if range.is_whole() {
         return Ok(());
     }
-    let conn = arrival.origin.conn;
-    let opcode = arrival.opcode;
+    let conn = ticket.origin.conn;
+    let opcode = ticket.opcode;
     let needs_one_order = matches!(
         command.operation,
         Operation::Txn(_) | Operation::LastSeq | Operation::Watch(_) | Operation::Lease(_)

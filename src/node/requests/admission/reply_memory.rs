@@ -81,7 +81,7 @@ impl ReplyMemory {
             None => 0,
         };
         reserve_for_others(of_user, limit) < free
-            && of_connection < free.min(limits.connection_output_bytes / 2)
+            && of_connection < free.min(limits.connection_output_bytes() / 2)
     }
 
     /// The size of a page whose client asks for the next one by itself. Pages shrink long before

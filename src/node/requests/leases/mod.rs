@@ -12,7 +12,7 @@
 //! an owner, the apply step [checks the keys](beachdb_store::lease::rights).
 
 use crate::NodeConfig;
-use crate::requests::admission::Arrival;
+use crate::requests::Slot;
 use crate::requests::admission::access::Caller;
 use crate::requests::context::Context;
 use beachdb_base::LeaseId;
@@ -36,7 +36,7 @@ pub(crate) enum LeaseQuery {
 }
 
 /// The entry that grants a lease. With the id 0, the apply step chooses one.
-pub(super) fn grant(
+pub(crate) fn grant(
     cx: &Context,
     who: Caller,
     id: LeaseId,
@@ -58,7 +58,7 @@ pub(super) fn grant(
 }
 
 /// The entry that revokes a lease.
-pub(super) fn revoke(cx: &Context, who: Caller, id: LeaseId) -> WriteBatch {
+pub(crate) fn revoke(cx: &Context, who: Caller, id: LeaseId) -> WriteBatch {
     WriteBatch::lease(&LeaseChange::Revoke { id, user: cx.lease_user(who).map(str::to_owned) })
 }
 
@@ -71,24 +71,20 @@ fn id_base(cx: &Context) -> u64 {
 
 /// Refuses a request that names the lease of another user. A lease that this node does not know
 /// passes: apply judges whether it exists.
-pub(crate) fn check_owners(
-    cx: &Context,
-    arrival: &Arrival,
-    ids: &[LeaseId],
-) -> Result<(), Refusal> {
-    let Some(user) = cx.lease_user(arrival.caller()) else { return Ok(()) };
+pub(crate) fn check_owners(cx: &Context, ticket: &Slot, ids: &[LeaseId]) -> Result<(), Refusal> {
+    let Some(user) = cx.lease_user(ticket.caller()) else { return Ok(()) };
     let leases = cx.replica.rows().leases();
     let is_foreign =
         |id: &&LeaseId| leases.get(**id).is_some_and(|lease| !lease.is_open_to(Some(user)));
     ids.iter().find(is_foreign).map_or(Ok(()), |id| {
         let refusal = LeaseRefusal::NotOwner(*id);
-        Err(Refusal::new(refusal.code(), Effect::refused(arrival.opcode), refusal.to_string()))
+        Err(Refusal::new(refusal.code(), Effect::refused(ticket.opcode), refusal.to_string()))
     })
 }
 
 /// The user whom the entry of a transaction names, because one of its leases may have no owner.
-pub(crate) fn user_to_check<'a>(cx: &'a Context, arrival: &Arrival, txn: &Txn) -> Option<&'a str> {
-    let user = cx.lease_user(arrival.caller())?;
+pub(crate) fn user_to_check<'a>(cx: &'a Context, ticket: &Slot, txn: &Txn) -> Option<&'a str> {
+    let user = cx.lease_user(ticket.caller())?;
     let leases = cx.replica.rows().leases();
     let may_lack_owner = |id: &LeaseId| leases.get(*id).is_none_or(|lease| lease.owner.is_none());
     let is_needed = txn.uses_leases() && txn.leases().iter().any(may_lack_owner);

@@ -24,7 +24,6 @@
 use super::{check_owners, lease_info};
 use crate::replica::apply::Applied;
 use crate::replica::apply::lease_clock::{RENEWAL_PAUSE_NS, Urgency};
-use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership;
@@ -40,8 +39,9 @@ use beachdb_base::{LeaseId, Nanos, Term};
 use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, LeaseInfo, LeaseReply, Response};
 use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
 
-/// Most leases in flight. An entry has room for the rounds of several nodes.
+/// Most leases in flight. The rounds of several nodes fit in one entry.
 const ROUND_LEASES: usize = 3 * MAX_REQUEST_LEASES;
 /// A renewal gets `NOT_LEADER` after this many election timeouts without a leader, or without a
 /// leader that renews, so that its client can try another node in time.
@@ -172,10 +172,10 @@ impl Rounds {
     pub fn admit(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         ids: Vec<LeaseId>,
     ) -> Result<(), Refusal> {
-        check_owners(cx, arrival, &ids)?;
+        check_owners(cx, ticket, &ids)?;
         if cx.replica.leads()
             && !cx.replica.has_space_for_renewals()
             && let Some(reason) = cx.replica.read_only_reason()
@@ -185,7 +185,8 @@ impl Rounds {
             cx.replica.take_renewals(cx.now, &renewals, Urgency::MayWait);
             return Err(cx.refuse_no_space(Effect::None, reason));
         }
-        let ticket = cx.admit(arrival)?;
+        cx.admit(ticket)?;
+        let ticket = Rc::clone(ticket);
         ticket.set_state(State::Unconfirmed(Stage::Queue));
         ticket.late_message.set(Some(LATE_MESSAGE.into()));
         let has_short_deadline = ticket.deadline.since(cx.now) < 3 * RENEWAL_PAUSE_NS;
@@ -207,7 +208,7 @@ impl Rounds {
         Ok(())
     }
 
-    /// The urgency of the rounds in flight. They are urgent if they have no room for a request.
+    /// The urgency of the rounds in flight. They are urgent if a request does not fit in them.
     fn urgency(&self) -> Urgency {
         if !self.next.is_empty() {
             return Urgency::Urgent;
@@ -216,7 +217,8 @@ impl Rounds {
         requests.map(|request| request.urgency).max().unwrap_or_default()
     }
 
-    fn due_at(&self, cx: &Context) -> Option<Nanos> {
+    /// When a round is passed to the leader.
+    pub fn due_at(&self, cx: &Context) -> Option<Nanos> {
         if self.is_idle() {
             return None;
         }
@@ -326,10 +328,6 @@ impl Rounds {
 }
 
 impl Feature for Rounds {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        self.due_at(cx)
-    }
-
     fn applied(&mut self, cx: &mut Context, entry: &Applied) {
         if entry.rounds.is_empty() {
             return;

@@ -18,8 +18,9 @@ use super::size::ReadSize;
 use crate::requests::admission::fair_queue::{FairQueue, ReplyMemoryCheck, Requester};
 use crate::requests::context::Context;
 use crate::requests::table::{Slot, State};
-use crate::requests::tasks::{self, TaskId, with};
+use crate::requests::tasks::{self, with};
 use beachdb_base::Nanos;
+use beachdb_base::executor::{TaskId, suspend};
 use beachdb_base::trace::Stage;
 use beachdb_env::Lane;
 use beachdb_proto::{Opcode, Refusal};
@@ -113,7 +114,7 @@ pub(super) async fn read<T: Send + 'static>(
             // A scan may hold the last reference to a memtable. Dropping that would block the loop
             // for milliseconds, so its job always runs.
             with(|cx| cx.tasks.running().awaits_job = ticket.opcode == Opcode::Scan);
-            tasks::suspend().await;
+            suspend().await;
         }
 
         let is_open = ticket.is_open();
@@ -121,7 +122,7 @@ pub(super) async fn read<T: Send + 'static>(
         let (shared, limit) = with(|cx| {
             cx.disk.submitted += 1;
             cx.tasks.running().awaits_job = true;
-            let untaken = cx.replica.config().request_memory.untaken_bytes as u64;
+            let untaken = cx.replica.config().request_memory.untaken_bytes() as u64;
             (Arc::clone(&cx.disk.shared), cx.disk.taken_bytes + untaken)
         });
         let outcome = tasks::job(Lane::Read, move || {
@@ -146,7 +147,8 @@ pub(super) async fn read<T: Send + 'static>(
                     cx.disk.window = (cx.disk.window + 1).min(MAX_SUBMITTED_READS);
                     cx.disk.queued.charge(requester, bytes);
                     let since = ticket.path.borrow().known_to();
-                    cx.admission.stages.span(Stage::ReadJob, since, cx.tasks.job_finished_at());
+                    let finished_at = cx.tasks.running().job_finished_at;
+                    cx.admission.stages.span(Stage::ReadJob, since, finished_at);
                     ticket.spent(Stage::ReadJob, cx.now);
                     ticket.set_state(State::Local(Stage::Queue));
                     found.map_err(|fault| failed(cx, ticket, &fault))

@@ -36,7 +36,7 @@ pub(super) fn get(
         Lookup::Disk(read) => {
             if cx.disk.len() >= LONG_QUEUE {
                 let machine = cx.replica.machine();
-                ticket.reservation.classify(|| ReadSize::of_key(machine, key, snapshot));
+                ticket.reservation().classify(|| ReadSize::of_key(machine, key, snapshot));
             }
             tasks::serve(cx, Rc::clone(ticket), async move |ticket| {
                 disk::read(ticket, read, value_bytes).await.map(response)
@@ -60,14 +60,14 @@ pub(super) async fn multi_get(ticket: &Slot, work: ReadWork) -> Result<Response,
 
         let bytes = gathered.bytes + keys.len() * STEP_BYTES;
         gates::charge(cx, bytes);
-        gates::take_more(cx, bytes);
+        ticket.reservation().reserve_result(bytes);
         looked.map(|()| at).map_err(|fault| failed(cx, ticket, &fault))
     })?;
 
     if gathered.fits() && !gathered.reads.is_empty() {
         if with(|cx| cx.disk.len()) >= LONG_QUEUE {
             with(|cx| {
-                ticket.reservation.classify(|| ReadSize::of_work(cx.replica.machine(), &work))
+                ticket.reservation().classify(|| ReadSize::of_work(cx.replica.machine(), &work))
             });
         }
         gathered = disk::read(ticket, Box::new(|| gathered.read_disk()), |all| all.bytes).await?;

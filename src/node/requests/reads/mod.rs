@@ -20,7 +20,7 @@
 //! until the node has applied everything that it knows to be committed.
 
 use super::admission::fair_queue::FairQueue;
-use super::admission::{Arrival, Claim, access, regions};
+use super::admission::{Claim, access, regions};
 use super::context::Context;
 use super::feature::Feature;
 use super::leases::{LeaseQuery, listings};
@@ -148,14 +148,15 @@ impl Reads {
     pub fn admit(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         work: ReadWork,
         is_stale: bool,
     ) -> Result<(), Refusal> {
         let estimate = || ReadSize::of_work(cx.replica.machine(), &work);
         let size = cx.admission.has_many_large_reads().then(estimate);
-        let claim = Claim { bytes: work.memory_bytes(arrival.bytes), size, ..Claim::default() };
-        let read = Read { ticket: cx.admit_with(arrival, claim, None)?, work, is_stale };
+        let claim = Claim { bytes: work.memory_bytes(ticket.bytes), size, ..Claim::default() };
+        cx.admit_with(ticket, claim)?;
+        let read = Read { ticket: Rc::clone(ticket), work, is_stale };
 
         if is_stale {
             self.stale.push(read);
@@ -311,7 +312,7 @@ impl Reads {
         {
             self.serve(cx, read);
         } else {
-            ticket.reservation.classify(|| ReadSize::of_work(cx.replica.machine(), &read.work));
+            ticket.reservation().classify(|| ReadSize::of_work(cx.replica.machine(), &read.work));
             self.backlog.push(ticket.requester(), read);
         }
     }
@@ -344,6 +345,19 @@ impl Reads {
             || self.needs_round(cx)
                 && !leadership::reads_wait(cx)
                 && self.next_leader.ask_at().is_none()
+    }
+
+    /// When a turn has work without another event. A time in the past means now.
+    pub fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+        if self.has_runnable(cx) {
+            return Some(Nanos::ZERO);
+        }
+        let next_try = match (self.next_round_at(cx), self.next_leader.ask_at()) {
+            (Some(at), Some(ask_at)) => Some(at.max(ask_at)),
+            (Some(at), None) if at > cx.now => Some(at),
+            _ => None,
+        };
+        next_try.into_iter().chain(cx.pages.next_expiry()).min()
     }
 }
 
@@ -424,18 +438,6 @@ fn reads_what_is_applied(cx: &Context) -> bool {
 }
 
 impl Feature for Reads {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        if self.has_runnable(cx) {
-            return Some(Nanos::ZERO);
-        }
-        let next_try = match (self.next_round_at(cx), self.next_leader.ask_at()) {
-            (Some(at), Some(ask_at)) => Some(at.max(ask_at)),
-            (Some(at), None) if at > cx.now => Some(at),
-            _ => None,
-        };
-        next_try.into_iter().chain(cx.pages.next_expiry()).min()
-    }
-
     fn tick(&mut self, cx: &mut Context) {
         // A pin keeps old versions, so a lack of space ends the pins that no read uses now. Their
         // reads continue as long as the history has their states.
@@ -461,16 +463,13 @@ impl Feature for Reads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::requests::admission::Admission;
     use beachdb_proto::Opcode;
 
     #[test]
     fn old_snapshot_is_not_reported_as_a_disk_fault() {
-        let admin = Arrival::of_command(Nanos(0), Origin { conn: 1, request_id: 1 }, Nanos::MAX);
-        let arrival = Arrival { opcode: Opcode::Txn, ..admin };
-        let reserved =
-            Admission::new(1, 1).reserve(Nanos(0), &arrival, Claim::default(), |_| false);
-        let ticket = Slot::new(Nanos(0), &arrival, reserved.unwrap(), None);
+        let origin = Origin { conn: 1, request_id: 1 };
+        let lifetime = Nanos(0)..Nanos::MAX;
+        let ticket = Slot::new(Nanos(0), origin, Default::default(), Opcode::Txn, lifetime, 0);
 
         let [at, oldest] = [3, 5].map(SequenceNumber);
         let found = [State::Applied, State::Local(Stage::Queue)].map(|state| {

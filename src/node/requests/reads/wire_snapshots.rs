@@ -1,7 +1,7 @@
 //! [`WireSnapshots`]: the read snapshots that are pinned for scans that continue in another
 //! request.
 //!
-//! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). To make room, the user with the most snapshots
+//! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). At the limit, the user with the most snapshots
 //! loses the least recently used one. A snapshot expires [`WIRE_SNAPSHOT_TTL_MS`] after its last
 //! use, and at the latest `WIRE_SNAPSHOT_LIFE_MS` after the first page of its scan. While it is
 //! held, the engine keeps every version that it sees, and every later range delete. Scans at the
@@ -76,7 +76,7 @@ impl WireSnapshots {
     }
 
     /// Takes over a scan's pin of `seq` for its next page. `seq` was the newest state when the scan
-    /// began. Returns a pin to release: this one if `seq` is already pinned or there is no room,
+    /// began. Returns a pin to release: this one if `seq` is already pinned or the table is full,
     /// and otherwise the evicted one, if any.
     pub fn keep(&mut self, seq: SequenceNumber, now: Nanos, owner: &str) -> Option<SequenceNumber> {
         let until = now.plus(Nanos::from_millis(WIRE_SNAPSHOT_LIFE_MS).0);

@@ -1,6 +1,6 @@
 //! Admits a transaction as a read if it has no changes, and otherwise as a write.
 
-use crate::requests::admission::Arrival;
+use crate::requests::Ticket;
 use crate::requests::admission::Claim;
 use crate::requests::context::Context;
 use crate::requests::leases;
@@ -16,7 +16,7 @@ pub(crate) fn admit(
     cx: &mut Context,
     reads: &mut Reads,
     writes: &mut Writes,
-    arrival: &Arrival,
+    ticket: &Ticket,
     command: TxnCommand<'_>,
     is_stale: bool,
 ) -> Result<(), Refusal> {
@@ -39,7 +39,7 @@ pub(crate) fn admit(
     if !txn.outline.has_changes() {
         let work =
             ReadWork::Txn(DecodedTxn::new(txn.outline, is_large, history, Vec::new(), is_paged));
-        return reads.admit(cx, arrival, work, is_stale);
+        return reads.admit(cx, ticket, work, is_stale);
     }
     if is_stale {
         let message = "a transaction with changes cannot have the flag STALE";
@@ -47,7 +47,7 @@ pub(crate) fn admit(
     }
 
     // The log entry has no reads. If the client's batch has none either, it is the entry.
-    let lease_user = leases::user_to_check(cx, arrival, &txn.outline);
+    let lease_user = leases::user_to_check(cx, ticket, &txn.outline);
     let mut encoded;
     let (entry, txn) = match batch {
         Some(batch) if read_ops == 0 && lease_user.is_none() => {
@@ -67,12 +67,13 @@ pub(crate) fn admit(
         }
     };
 
-    writes.check(cx, arrival, &entry, Some(&txn))?;
+    writes.check(cx, ticket, &entry, Some(&txn))?;
     if txn.uses_leases() {
-        leases::check_owners(cx, arrival, &txn.leases())?;
+        leases::check_owners(cx, ticket, &txn.leases())?;
     }
-    let claim = Claim { bytes: arrival.bytes + txn.bytes, ..Claim::default() };
-    let ticket = cx.admit_with(arrival, claim, Some(txn))?;
+    let claim = Claim { bytes: ticket.bytes + txn.bytes, ..Claim::default() };
+    cx.admit_with(ticket, claim)?;
+    ticket.set_txn(txn);
     writes.add(ticket, entry);
     Ok(())
 }

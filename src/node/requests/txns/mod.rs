@@ -47,7 +47,7 @@ use std::sync::Arc;
 
 mod admit;
 
-pub(super) use admit::admit;
+pub(crate) use admit::admit;
 
 /// After this many reads, a transaction indexes its operations for the others.
 const UNINDEXED_READS: usize = 8;
@@ -67,7 +67,7 @@ pub(super) fn applied(
 
     let has_changed = outcome.first_seq <= outcome.last_seq;
     ticket.set_state(if has_changed { State::Applied } else { State::Local(Stage::Queue) });
-    let txn = Arc::clone(ticket.txn.as_ref().expect("the ticket of a transaction"));
+    let txn = Arc::clone(ticket.txn().expect("the ticket of a transaction"));
     let after = outcome.last_seq;
     let before = if has_changed { after.prev() } else { after };
 
@@ -349,7 +349,7 @@ fn examined(found: usize, resume: &Option<Vec<u8>>) -> usize {
     found.clamp(if resume.is_some() { CACHED_KEYS } else { 0 }, SCAN_SLICE_STEPS)
 }
 
-/// Runs a read as a job. The gate bounds the number of such jobs.
+/// Runs a read as a job. The budget bounds the number of such jobs.
 async fn read_disk<T: Send + 'static>(ticket: &Slot, read: DiskRead<T>) -> Result<T, Refusal> {
     // A count reads many slices, and its reply is short.
     with(|cx| gates::charge_job(cx, SMALL_READ_BYTES));

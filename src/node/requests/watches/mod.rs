@@ -37,7 +37,6 @@
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
 use crate::replica::Phase;
-use crate::requests::admission::Arrival;
 use crate::requests::admission::Claim;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{access, regions};
@@ -49,13 +48,12 @@ use crate::requests::reads::size::ReadSize;
 use crate::requests::reads::{failed, value_bytes};
 use crate::requests::table::State;
 use crate::requests::table::{Slot, Ticket};
+use crate::requests::tasks::Promise;
 use crate::requests::writes::forwarding;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::change::{Change, Changes, ChangesOf};
-use beachdb_base::limits::{
-    MAX_DEADLINE_MS, MAX_SCAN_BYTES, READ_TURN_BYTES, SCAN_SLICE_STEPS, SCAN_TURN_STEPS,
-};
+use beachdb_base::limits::{MAX_SCAN_BYTES, READ_TURN_BYTES, SCAN_SLICE_STEPS, SCAN_TURN_STEPS};
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{self as proto, ErrorCode, Response};
@@ -67,10 +65,10 @@ use pacing::Pacing;
 use previous::{Added, Previous};
 use ranges::KeyRange;
 use results::SearchResults;
-use search::Begun;
 use searches::Searches;
 use searches::Size;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use waiting::Waiting;
 
 mod catch_up;
@@ -219,38 +217,35 @@ impl Watches {
     pub fn admit(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         command: WatchCommand<'_>,
     ) -> Result<(), Refusal> {
         let WatchCommand { from, wait_ms, max_bytes, start, end, with_previous, has_begun } =
             command;
         if let Some(lack) = cx.replica.lacks_replay() {
-            return Err(cx.refuse_stale(arrival.opcode, lack));
+            return Err(cx.refuse_stale(ticket.opcode, lack));
         }
         if cx.replica.rows().floor().is_none() {
             if !may_begin_history(cx) {
-                return Err(cx.no_leader(arrival.opcode));
+                return Err(cx.no_leader(ticket.opcode));
             }
             cx.replica.await_history();
         }
-        let wait_ns = u64::from(wait_ms).min(MAX_DEADLINE_MS) * 1_000_000;
-        // The client waits for a change first, and then for the answer.
-        let arrival = Arrival { deadline: arrival.deadline.plus(wait_ns), ..*arrival };
         let is_poll = wait_ms == 0 && from != SequenceNumber::ZERO;
-        let ticket = cx.admit_with(&arrival, Claim { is_poll, ..Claim::of(&arrival) }, None)?;
+        cx.admit_with(ticket, Claim { is_poll, ..Claim::of(ticket) })?;
         let max_bytes = match max_bytes as usize {
             0 => MAX_SCAN_BYTES,
             bytes => bytes.min(MAX_SCAN_BYTES),
         };
         let end = (!end.is_empty()).then(|| end.into());
         let range = KeyRange { start: start.into(), end };
-        let received_at = arrival.received_at;
-        let until = received_at.plus(wait_ns);
+        let received_at = ticket.received_at;
+        let until = received_at.plus(command.wait_ns());
         // "From now on" means from its arrival on, even if there is no history yet.
         let is_from_now = from == SequenceNumber::ZERO;
         let next = if is_from_now { cx.replica.machine().last_seq().next() } else { from };
         let watch = Watch {
-            ticket,
+            ticket: Rc::clone(ticket),
             range,
             next,
             from: next,
@@ -502,7 +497,10 @@ impl Watches {
             watch.ticket.spent(Stage::ReadJob, cx.now);
             self.ready.put_back(watch.ticket.requester(), watch);
         }
+        self.take_searches(cx);
+    }
 
+    fn take_searches(&mut self, cx: &mut Context) {
         while let Some((range, output)) = self.searches.take_result() {
             let Some(mut found) = output else {
                 self.searches.is_large(&range);
@@ -550,13 +548,24 @@ impl Watches {
     fn start_searches(&mut self, cx: &mut Context) {
         for size in [Size::Small, Size::Large] {
             while let Some((range, from)) = self.searches.next(size) {
-                match search::begin(cx, &range, from, size, self.searches.needs_previous(&range)) {
-                    Begun::Job(job) => self.searches.begun(range, size, job),
-                    Begun::Ended(found) => self.search_ended(cx, &range, found),
-                    Begun::TooLarge => self.searches.is_large(&range),
-                }
+                let needs_previous = self.searches.needs_previous(&range);
+                let search = search::search(range.clone(), from, size, needs_previous);
+                self.searches.begun(range, size, Promise::spawn(cx, search));
+                // Memory may have had the answer.
+                self.take_searches(cx);
             }
         }
+    }
+
+    /// When a turn has work without another event. A time in the past means now.
+    pub fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+        if self.has_runnable(cx) {
+            return Some(Nanos::ZERO);
+        }
+        [self.waiting.next_end(), self.pacing.next_due(), self.catch_up.next_due()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
 
@@ -569,16 +578,6 @@ fn too_old(ticket: &Slot, from: SequenceNumber, first: SequenceNumber) -> Refusa
 }
 
 impl Feature for Watches {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        if self.has_runnable(cx) {
-            return Some(Nanos::ZERO);
-        }
-        [self.waiting.next_end(), self.pacing.next_due(), self.catch_up.next_due()]
-            .into_iter()
-            .flatten()
-            .min()
-    }
-
     fn tick(&mut self, cx: &mut Context) {
         self.serve(cx);
     }

@@ -21,7 +21,7 @@ use super::linked::LinkedChanges;
 use super::recent_values::{ChangeId, MAX_VALUE_BYTES, Outcome, RecentValues};
 use crate::Origin;
 use crate::requests::context::Context;
-use crate::requests::tasks::Promise;
+use crate::requests::tasks::{self, Promise};
 use beachdb_base::Nanos;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_env::Lane;
@@ -204,7 +204,7 @@ impl Previous {
     pub fn start_job(&mut self, cx: &mut Context) {
         if !self.next.list.is_empty() {
             let reads = std::mem::take(&mut self.next).list;
-            self.job = Some(Promise::spawn(cx, Lane::Read, || read_all(reads)));
+            self.job = Some(Promise::spawn(cx, tasks::job(Lane::Read, || read_all(reads))));
         }
     }
 

@@ -97,7 +97,7 @@ impl Searches {
         self.searches[range].watches.iter().any(|owner| self.watches[owner].needs_previous)
     }
 
-    /// The job of a search was submitted.
+    /// The task of a search has begun.
     pub fn begun(&mut self, range: KeyRange, size: Size, job: Promise<Output>) {
         let search = self.searches.get_mut(&range).expect("it is here");
         if let Some(place) = search.place.take() {

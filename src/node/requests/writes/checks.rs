@@ -5,9 +5,10 @@ use super::proposals::Load;
 use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
 use crate::NodeConfig;
 use crate::replica::disk::space::{LARGE_WRITE_BYTES, is_put};
+use crate::requests::Slot;
+use crate::requests::admission::BusyReason;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
-use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::member_space::Shortage;
@@ -16,12 +17,13 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
+use beachdb_proto::Opcode;
 use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode};
 use beachdb_store::features::RULE_FEATURES;
 
-/// About the time until the followers report their room again.
-const ROOM_RETRY_MS: u32 = 100;
+/// About the time until the followers report their free space again.
+const SPACE_RETRY_MS: u32 = 100;
 
 /// The writes that come before a new one, and are not applied yet.
 pub(super) struct Backlog<'a> {
@@ -34,21 +36,29 @@ pub(super) struct Backlog<'a> {
     pub forwarded: Load,
 }
 
-/// Refuses a write for which there is no room, or that a member could not apply. `txn` is the
-/// decoded transaction, if the batch has one. After accepting the write, call [`count`].
+/// Refuses a write that exceeds a limit, or that a member could not apply. `txn` is the
+/// decoded transaction, if the batch has one, and `opcode` is the one as which it is forwarded.
+/// After accepting the write, call [`count`].
 pub(super) fn check(
     cx: &mut Context,
     backlog: &Backlog<'_>,
-    arrival: &Arrival,
+    ticket: &Slot,
+    opcode: Opcode,
     batch: &BatchRef<'_>,
     txn: Option<&Txn>,
 ) -> Result<(), Refusal> {
     let ahead = backlog.turn_bytes + backlog.proposal_bytes;
-    check_uncommitted(cx, arrival.user, batch, ahead)?;
+    check_uncommitted(cx, ticket.user, batch, ahead)?;
     check_space(cx, batch, txn)?;
     check_space_of_majority(cx, batch, txn, ahead)?;
     barrier::check_write(cx, batch.as_bytes())?;
-    backlog.throttle.check(cx, arrival, batch.as_bytes().len(), backlog.turn_bytes)?;
+    backlog.throttle.check(
+        cx,
+        opcode,
+        ticket.deadline,
+        batch.as_bytes().len(),
+        backlog.turn_bytes,
+    )?;
     if txn.is_some() {
         if batch.lease_user().is_some() {
             cx.check_feature("checks of leases without an owner", RULE_FEATURES)?;
@@ -57,7 +67,7 @@ pub(super) fn check(
     }
     match batch.internal() {
         None => check_range_deletes(cx, backlog.forwarded, batch),
-        Some(Op::Register) => check_new_session(cx, Registrant::Connection(arrival.origin.conn)),
+        Some(Op::Register) => check_new_session(cx, Registrant::Connection(ticket.origin.conn)),
         Some(Op::Access(change)) => match AccessEntry::decode(change.0) {
             Ok(AccessEntry::Change(AccessChange::Session(user))) => {
                 check_new_session(cx, Registrant::User(&user))
@@ -110,7 +120,7 @@ fn check_uncommitted(
 ) -> Result<(), Refusal> {
     let waiting = cx.replica.raft().uncommitted_bytes() + ahead;
     let NodeConfig { raft, request_memory, .. } = cx.replica.config();
-    let max = raft.max_uncommitted_bytes.min(request_memory.uncommitted_bytes);
+    let max = raft.max_uncommitted_bytes.min(request_memory.uncommitted_bytes());
     let max = cx.admission.part_of(max, user);
     if waiting == 0 || waiting + batch.as_bytes().len() <= max {
         return Ok(());
@@ -164,7 +174,7 @@ pub(super) fn check_space_of_majority(
             let message = format!(
                 "the majority needs node {node}, whose disk has no room for this write yet"
             );
-            cx.admission.busy(Effect::NotApplied, BusyReason::Commit, ROOM_RETRY_MS, message)
+            cx.admission.busy(Effect::NotApplied, BusyReason::Commit, SPACE_RETRY_MS, message)
         }
         Shortage::Lasting(node) => {
             cx.member_space.note_refusal(cx.now, bytes);

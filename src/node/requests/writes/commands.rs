@@ -1,7 +1,7 @@
 //! The commands of an admin that are writes: changes of users, and a higher history floor.
 
 use super::Writes;
-use crate::requests::admission::Arrival;
+use crate::requests::Ticket;
 use crate::requests::context::Context;
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::{AccessChange, AccessError, AccessRefusal, SERVER_USER, Secret};
@@ -13,7 +13,7 @@ use beachdb_proto::{Effect, ErrorCode};
 pub(crate) fn change_users(
     cx: &mut Context,
     writes: &mut Writes,
-    arrival: &Arrival,
+    ticket: &Ticket,
     change: &AccessChange,
 ) -> Result<(), Refusal> {
     let refused = |message| Err(Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message));
@@ -21,8 +21,8 @@ pub(crate) fn change_users(
         return refused("use REGISTER to register a session");
     }
     // Without a login as an admin, this would lock out the sender, and perhaps every user.
-    let admin = cx.user_of(arrival.caller()).cloned();
-    let is_admin = arrival.user.0 == SERVER_USER || admin.as_ref().is_some_and(|user| user.admin);
+    let admin = cx.user_of(ticket.caller()).cloned();
+    let is_admin = ticket.user.0 == SERVER_USER || admin.as_ref().is_some_and(|user| user.admin);
     if *change == AccessChange::Require(true) && !is_admin {
         return refused(
             "authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out",
@@ -35,7 +35,7 @@ pub(crate) fn change_users(
         return Err(AccessRefusal::LastAdmin.into());
     }
 
-    writes.admit_own(cx, arrival, &WriteBatch::access(Secret(&change.encode())))?;
+    writes.admit_own(cx, ticket, &WriteBatch::access(Secret(&change.encode())))?;
     let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
     log::info!("users: change requested by={by} change={:?}", change.to_string());
     Ok(())
@@ -45,13 +45,13 @@ pub(crate) fn change_users(
 pub(crate) fn trim_history(
     cx: &mut Context,
     writes: &mut Writes,
-    arrival: &Arrival,
+    ticket: &Ticket,
     floor: SequenceNumber,
 ) -> Result<(), Refusal> {
     let batch = WriteBatch::floor(floor);
     let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
     // A follower may know an older floor, but apply never lowers the floor.
-    writes.check(cx, arrival, &batch, None)?;
+    writes.check(cx, ticket, &batch, None)?;
     let last = cx.replica.machine().last_seq();
     let problem = match cx.replica.rows().floor() {
         None => {
@@ -65,7 +65,7 @@ pub(crate) fn trim_history(
             format!("sequence number {floor} does not exist yet: the last one is {last}")
         }
         Some(_) => {
-            let ticket = cx.admit(arrival)?;
+            cx.admit(ticket)?;
             writes.add(ticket, batch);
             log::info!("history: trim requested floor={floor}");
             return Ok(());

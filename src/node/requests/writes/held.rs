@@ -1,4 +1,4 @@
-//! [`Held`]: the writes that wait for room in the [window](super::window).
+//! [`Held`]: the writes that do not fit in the [window](super::window) yet.
 //!
 //! Connections take turns by bytes, as in start-time fair queueing. So one client's burst does not
 //! delay the small writes of others. The writes of a connection keep their order.

@@ -15,8 +15,8 @@ use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::replica::session_offset::begins_session;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
+use crate::requests::admission::BusyReason;
 use crate::requests::admission::Claim;
-use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::admission::{QueueStatus, access};
 use crate::requests::barrier;
 use crate::requests::context::Context;
@@ -37,6 +37,7 @@ use checks::Backlog;
 use forwarding::Forwarding;
 use held::Held;
 use proposals::{Decision, LocalWrites, Proposals};
+use std::rc::Rc;
 use throttle::Throttle;
 use turn::Turn;
 use window::Window;
@@ -70,7 +71,7 @@ pub(crate) struct Pending {
 
 /// A write is expected at `index`. The apply step then need not decode its transaction.
 fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Slot, batch: &Bytes) {
-    if let Some(txn) = &ticket.txn {
+    if let Some(txn) = ticket.txn() {
         cx.replica.apply.decoded_txns_mut().keep(index, batch, txn);
     }
 }
@@ -105,13 +106,13 @@ impl Writes {
     pub fn admit(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         batch: BatchRef<'_>,
     ) -> Result<(), Refusal> {
-        self.check(cx, arrival, &batch, None)?;
-        let claim = Claim { range_deletes: batch.range_deletes(), ..Claim::of(arrival) };
-        let ticket = cx.admit_with(arrival, claim, None)?;
-        checks::count(cx, arrival.origin.conn, &batch);
+        self.check(cx, ticket, &batch, None)?;
+        let claim = Claim { range_deletes: batch.range_deletes(), ..Claim::of(ticket) };
+        cx.admit_with(ticket, claim)?;
+        checks::count(cx, ticket.origin.conn, &batch);
         self.add(ticket, batch);
         Ok(())
     }
@@ -120,10 +121,10 @@ impl Writes {
     pub fn admit_own(
         &mut self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         entry: &WriteBatch,
     ) -> Result<(), Refusal> {
-        self.admit(cx, arrival, BatchRef::parse(entry.as_bytes()).expect("a WriteBatch is valid"))
+        self.admit(cx, ticket, BatchRef::parse(entry.as_bytes()).expect("a WriteBatch is valid"))
     }
 
     /// The checks of [`Writes::admit`], for a caller that has more of them. `txn` is the decoded
@@ -131,23 +132,23 @@ impl Writes {
     pub fn check(
         &self,
         cx: &mut Context,
-        arrival: &Arrival,
+        ticket: &Ticket,
         batch: &BatchRef<'_>,
         txn: Option<&Txn>,
     ) -> Result<(), Refusal> {
-        let conn = arrival.origin.conn;
-        let mut arrival = *arrival;
+        let conn = ticket.origin.conn;
+        let mut opcode = ticket.opcode;
         // This comes first, so that a client learns of the leader before any other refusal.
         if !cx.replica.leads() {
-            arrival.opcode = forwarding::forwarded_as(cx, arrival.opcode, batch.as_bytes());
-            // A stalled follower would answer BUSY, and clients would stay, although the leader has
-            // room.
+            opcode = forwarding::forwarded_as(cx, opcode, batch.as_bytes());
+            // A stalled follower would answer BUSY, and clients would stay, although the leader
+            // accepts writes.
             let forwards = || {
                 cx.replica.machine().write_room() == WriteRoom::Ok
-                    && self.forwarding.forwards(cx, conn, arrival.opcode)
+                    && self.forwarding.forwards(cx, conn, opcode)
             };
-            if !leadership::waits_for_leader(cx, arrival.opcode) && !forwards() {
-                return Err(cx.no_leader(arrival.opcode));
+            if !leadership::waits_for_leader(cx, opcode) && !forwards() {
+                return Err(cx.no_leader(opcode));
             }
         }
         let backlog = Backlog {
@@ -156,12 +157,13 @@ impl Writes {
             proposal_bytes: 0,
             forwarded: self.proposals.load(),
         };
-        checks::check(cx, &backlog, &arrival, batch, txn)?;
-        access::check_session(cx, arrival.caller(), batch, cx.replica.log().last().0.next())
+        checks::check(cx, &backlog, ticket, opcode, batch, txn)?;
+        access::check_session(cx, ticket.caller(), batch, cx.replica.log().last().0.next())
     }
 
-    /// Adds a checked write to this turn, or holds it until the window has room.
-    pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
+    /// Adds a checked write to this turn, or holds it until it fits in the window.
+    pub fn add(&mut self, ticket: &Ticket, batch: BatchRef<'_>) {
+        let ticket = Rc::clone(ticket);
         ticket.set_state(State::Unconfirmed(Stage::Queue));
         *self.written.entry(ticket.user).or_default() += batch.as_bytes().len() as u64;
         if self.beyond_window.is_empty() && self.fits_window(batch.as_bytes().len()) {
@@ -480,10 +482,9 @@ impl Writes {
             checks::whole_ms(self.throttle.held_ns(&cx.replica, now, self.waiting_bytes()));
         QueueStatus { retry_after_ms: queue.retry_after_ms.max(held_ms), ..queue }
     }
-}
 
-impl Feature for Writes {
-    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+    /// When a turn has work without another event. A time in the past means now.
+    pub fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         if self.held_fits_window() {
             return Some(Nanos::ZERO);
         }
@@ -494,7 +495,9 @@ impl Feature for Writes {
         let turn = (self.turn.has_writes() && !are_held).then(|| self.throttle.due_at());
         turn.into_iter().chain(self.forwarding.due_at(cx, are_held)).min()
     }
+}
 
+impl Feature for Writes {
     fn drop_cancelled(&mut self, cx: &mut Context) {
         self.beyond_window.drop_cancelled();
         self.turn.drop_cancelled();
@@ -551,7 +554,7 @@ impl Feature for Writes {
 fn answer_write(cx: &mut Context, entry: &Applied, ticket: Ticket) {
     match entry.outcome {
         Outcome::Written(outcome) | Outcome::Duplicate(outcome)
-            if ticket.txn.is_some() && outcome.failed.is_none() =>
+            if ticket.txn().is_some() && outcome.failed.is_none() =>
         {
             txns::applied(cx, ticket, outcome, entry.txn.as_ref());
         }
@@ -584,7 +587,7 @@ fn check_space_again(
     if !is_full && cx.member_space.shortage(cx.now, &cx.replica, ahead, batch.len()).is_none() {
         return Ok(());
     }
-    let (batch, txn) = (BatchRef::of_valid(batch), ticket.txn.as_deref().map(|txn| &**txn));
+    let (batch, txn) = (BatchRef::of_valid(batch), ticket.txn().map(|txn| &***txn));
     if is_full {
         checks::check_space(cx, &batch, txn)?;
     }

@@ -34,7 +34,7 @@
 use super::checks::whole_ms;
 use crate::replica::Replica;
 use crate::replica::pace::Pace;
-use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Nanos, ReplicaId, Term};
@@ -74,17 +74,18 @@ impl Throttle {
     pub fn check(
         &self,
         cx: &mut Context,
-        arrival: &Arrival,
+        opcode: Opcode,
+        deadline: Nanos,
         bytes: usize,
         ahead: usize,
     ) -> Result<(), Refusal> {
         let wait_ns = self.held_ns(&cx.replica, cx.now, ahead);
         // All others are refused, so an operator waits for little more than the limit, and the few
         // bytes do no harm in a stall.
-        let is_operator = arrival.opcode == Opcode::Admin;
+        let is_operator = opcode == Opcode::Admin;
         let is_stalled = cx.replica.machine().write_room() == WriteRoom::Stalled && !is_operator;
         let may_wait = wait_ns <= MAX_WRITE_STALL_NS || is_operator;
-        let is_in_time = may_wait && cx.now.plus(wait_ns) < arrival.deadline;
+        let is_in_time = may_wait && cx.now.plus(wait_ns) < deadline;
         if !is_stalled && (wait_ns == 0 || is_in_time) {
             return Ok(());
         }

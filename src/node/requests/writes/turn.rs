@@ -91,8 +91,8 @@ impl Turn {
         // The log shares this memory now, so a write that does not fit would copy all the others.
         // The reserve keeps that from happening for each write.
         let left = self.bytes.len();
-        let room = self.bytes.capacity();
-        if room - left < left / 2 {
+        let capacity = self.bytes.capacity();
+        if capacity - left < left / 2 {
             self.bytes.reserve(left);
         }
         bytes

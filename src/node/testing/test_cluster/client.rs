@@ -9,12 +9,25 @@
 
 use super::{Cluster, STEP_MS};
 use crate::test_requests::{delete_batch, get_request, put_batch, value_of, write_request};
-use crate::{Admin, Event, Origin};
+use crate::{Event, Origin};
+use beachdb_base::LogIndex;
+use beachdb_base::access::SERVER_USER;
 use beachdb_base::batch::WriteBatch;
-use beachdb_base::{LogIndex, Nanos};
+use beachdb_base::{Member, NodeId};
+use beachdb_proto::AdminRequest;
 use beachdb_proto::{ErrorReply, HelloRequest, Request, Response, ScanReply, ScanRequest};
 
 const DEADLINE_MS: u64 = 10_000;
+
+/// A command of an operator who has all rights.
+#[derive(Clone, Debug)]
+pub(crate) enum Admin {
+    /// Adds a node, which answers the leader's probe as this member.
+    AddLearner(Member),
+    Promote(NodeId),
+    Remove(NodeId),
+    Transfer(Option<NodeId>),
+}
 
 impl Cluster {
     pub fn submit(&mut self, node: u64, request: Request<'_>, deadline_ms: u64) -> Origin {
@@ -175,8 +188,25 @@ impl Cluster {
     pub fn admin(&mut self, node: u64, command: Admin) -> Result<LogIndex, ErrorReply> {
         for _ in 0..500 {
             let origin = Origin { conn: 2, request_id: self.next_request() };
-            let deadline = self.now().plus(Nanos::from_millis(DEADLINE_MS).0);
-            self.driver(node).event(Event::Admin { origin, command: command.clone(), deadline });
+            let request = match &command {
+                Admin::AddLearner(member) => AdminRequest::Add {
+                    node: member.replica.node,
+                    peer_address: &member.peer_address,
+                },
+                Admin::Promote(node) => AdminRequest::Promote(*node),
+                Admin::Remove(node) => AdminRequest::Remove(*node),
+                Admin::Transfer(to) => AdminRequest::Transfer(*to),
+            };
+            let driver = self.driver(node);
+            let probes = driver.introductions.len();
+            driver.submit(origin, Request::Admin(request), DEADLINE_MS, |it| {
+                it.user = Some(SERVER_USER)
+            });
+            if let Admin::AddLearner(member) = &command
+                && let Some((token, ..)) = driver.introductions.split_off(probes).pop()
+            {
+                driver.event(Event::Introduced { token, result: Ok(member.clone()) });
+            }
             self.settle();
             match self.answer(node, origin) {
                 Response::Written { index, .. } => return Ok(index),

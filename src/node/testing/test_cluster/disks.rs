@@ -105,7 +105,7 @@ impl Cluster {
         disk.set_capacity(full.then(|| disk.used_bytes()));
     }
 
-    /// The node's disk has room for this many more bytes.
+    /// The node's disk has space for this many more bytes.
     pub fn shrink_disk(&mut self, node: u64, free_bytes: u64) {
         let disk = &self.host(node).disk;
         disk.set_capacity(Some(disk.used_bytes() + free_bytes));
@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     /// Opens a node that crashed while its disk is full, to look at what happens: it does nothing
-    /// more. Its disk has room again afterwards.
+    /// more. Its disk has space again afterwards.
     pub fn open_on_a_full_disk(&mut self, node: u64) -> Result<(), OpenError> {
         self.fill_disk(node, true);
         let config = self.config(node).clone();

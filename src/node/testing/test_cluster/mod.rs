@@ -5,7 +5,7 @@
 //! n-th message, or cuts links. [`client`] sends requests, and [`disks`] changes the disks. To step
 //! a node turn by turn and job by job, a test uses its [`Driver`](super::Driver).
 
-mod client;
+pub(crate) mod client;
 mod disks;
 
 use crate::testing::{Links, SimCluster, newest_leader};

@@ -164,12 +164,12 @@ fn descriptions_equal_the_documents() {
     assert!(it.alarms.is_empty() && status.get("alarms").is_none());
     assert_eq!(it.memtable_bytes, status["memory"]["memtable_bytes"]);
 
-    let (Description::Stats { table_bytes, room_bytes, .. }, stats) = describe(Subject::Stats)
+    let (Description::Stats { table_bytes, spare_bytes, .. }, stats) = describe(Subject::Stats)
     else {
         panic!()
     };
     assert_eq!(table_bytes, stats["engine"]["table_bytes"]);
-    assert!(room_bytes.is_some_and(|bytes| bytes > 0));
+    assert!(spare_bytes.is_some_and(|bytes| bytes > 0));
 
     let (Description::Members(list), members) = describe(Subject::Members) else { panic!() };
     assert_eq!(list.members[0].replica.node.0, members["members"][0]["node"]);

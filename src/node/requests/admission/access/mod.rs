@@ -27,7 +27,6 @@
 //! then checks that this node has applied every change of users
 //! ([`proposals`](crate::requests::writes::proposals)).
 
-use super::Arrival;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
 use crate::requests::admission::BusyReason;
@@ -399,17 +398,13 @@ impl Denied<'_> {
 }
 
 /// Refuses a command that its sender may not send.
-pub(crate) fn check(
-    cx: &mut Context,
-    arrival: &Arrival,
-    command: &Command<'_>,
-) -> Result<(), Refusal> {
-    let opcode = arrival.opcode;
+pub(crate) fn check(cx: &mut Context, ticket: &Slot, command: &Command<'_>) -> Result<(), Refusal> {
+    let opcode = ticket.opcode;
     let requires_login = cx.replica.requires_login();
 
     // A client counts the requests after a refused login as refused, even if authentication is
     // off.
-    match cx.access.login(arrival.origin.conn) {
+    match cx.access.login(ticket.origin.conn) {
         Login::Wrong if !requires_login && judge(None, &command.operation).is_err() => {
             let effect = proto::Effect::refused(opcode);
             let message = "the login of this connection was refused";
@@ -424,7 +419,7 @@ pub(crate) fn check(
 
     let mut verdict = Ok(());
     if requires_login && !is_status_of_empty_node(&cx.replica, &command.operation) {
-        let caller = arrival.caller();
+        let caller = ticket.caller();
         let user = cx.access.who(caller, cx.replica.rows().users());
         if let Err(denied) = judge(user, &command.operation) {
             let mut refusal = denied.refusal(user, opcode);
@@ -541,9 +536,9 @@ pub(crate) fn check_write_again(
     batch: &[u8],
     place: LogIndex,
 ) -> Result<(), Refusal> {
-    if let Some(txn) = ticket.txn.as_ref().filter(|_| cx.replica.requires_login()) {
+    if let Some(txn) = ticket.txn().filter(|_| cx.replica.requires_login()) {
         // This node may have applied their grants in the meantime.
-        leases::check_owners(cx, &ticket.arrival(), &txn.leases())?;
+        leases::check_owners(cx, ticket, &txn.leases())?;
     }
     if ticket.admitted_at > cx.replica.apply.user_changes.applied_at() {
         return Ok(());
@@ -553,7 +548,7 @@ pub(crate) fn check_write_again(
         Opcode::Admin => Err(Denied::NotAdmin),
         Opcode::Register | Opcode::LeaseGrant | Opcode::LeaseRevoke => may_register(user),
         // The batch has no reads.
-        _ if let Some(txn) = &ticket.txn => may_txn(user, txn),
+        _ if let Some(txn) = ticket.txn() => may_txn(user, txn),
         _ => may_write(user, &batch),
     })?;
     if ticket.opcode == Opcode::Register

@@ -200,7 +200,7 @@ impl Forwarding {
                 write.ticket.set_state(State::Unconfirmed(Stage::Queue));
                 self.waiting.push_front(write);
             } else {
-                write.ticket.reservation.skip();
+                write.ticket.reservation().skip();
             }
         }
     }

@@ -29,8 +29,9 @@ use crate::replica::Replica;
 use crate::replica::apply::Applied;
 use crate::replica::apply::lease_clock::Urgency;
 use crate::replica::step::Placement;
+use crate::requests::Slot;
+use crate::requests::admission::BusyReason;
 use crate::requests::admission::fair_queue::UserId;
-use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use beachdb_base::access::{AccessEntry, changes_users};
 use beachdb_base::batch::{BatchError, BatchRef, Op};
@@ -388,22 +389,16 @@ impl Proposals {
             ));
         }
         validate(batch, txn, config.max_txn_ops).map_err(super::invalid)?;
-        let arrival = Arrival {
-            origin: Origin { conn, request_id: 0 },
-            // Only the origin knows the user.
-            user: UserId::default(),
-            opcode: Opcode::Write,
-            deadline: Nanos::MAX,
-            received_at: cx.now,
-            bytes,
-        };
+        // Only the origin knows the user and the deadline.
+        let (origin, lifetime) = (Origin { conn, request_id: 0 }, cx.now..Nanos::MAX);
+        let slot = Slot::new(cx.now, origin, UserId::default(), Opcode::Write, lifetime, bytes);
         let backlog = Backlog {
             throttle: local.throttle,
             turn_bytes: local.turn_bytes,
             proposal_bytes,
             forwarded: self.load,
         };
-        checks::check(cx, &backlog, &arrival, batch, txn.map(|txn| &txn.outline))
+        checks::check(cx, &backlog, &slot, slot.opcode, batch, txn.map(|txn| &txn.outline))
     }
 }
 
