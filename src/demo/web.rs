@@ -7,6 +7,9 @@ use crate::nodes::Action;
 use crate::state::{LOADS, NODES, State};
 use crate::{POLL, proxy};
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
+use beachdb_etcd::http_framing::{
+    Connection, Content, Head, Invalid, Response, Rules, Syntax, TEXT,
+};
 use beachdb_page::files::{self, HTML, INDEX, POLICY};
 use beachdb_page::lessons::Lesson;
 use std::io::{self, Read, Write};
@@ -15,10 +18,34 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-const TEXT: &str = "text/plain; charset=utf-8";
+const RULES: Rules = Rules {
+    syntax: Syntax::Strict,
+    max_line_bytes: usize::MAX,
+    max_head_bytes: MAX_HTTP_REQUEST_BYTES,
+};
+const OK: (u16, &str) = (200, "OK");
+const NOT_FOUND: (u16, &str) = (404, "Not Found");
+const EVENTS: &str = "text/event-stream";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A viewer gets the state of the demo at least once in this many polls.
 const POLLS_PER_EVENT: u32 = 10;
+
+struct Page {
+    status: (u16, &'static str),
+    content_type: &'static str,
+    policy: &'static str,
+    body: String,
+}
+
+impl Page {
+    fn text(status: (u16, &'static str), body: &str) -> Self {
+        Self { status, content_type: TEXT, policy: POLICY, body: body.to_owned() }
+    }
+
+    fn of_type(content_type: &'static str, body: &str) -> Self {
+        Self { content_type, ..Self::text(OK, body) }
+    }
+}
 
 struct Web {
     state: Arc<State>,
@@ -40,55 +67,47 @@ impl Web {
     fn answer(&self, mut socket: TcpStream) -> io::Result<()> {
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
-        let mut input = Vec::new();
-        while !input.windows(4).any(|end| end == b"\r\n\r\n") {
+        let mut connection = Connection::new(&RULES);
+        let Page { status, content_type, policy, body } = loop {
             let mut chunk = [0; 2048];
-            match socket.read(&mut chunk)? {
-                len if len > 0 && input.len() < MAX_HTTP_REQUEST_BYTES => {
-                    input.extend(&chunk[..len])
-                }
-                _ => return Ok(()),
+            let len = socket.read(&mut chunk)?;
+            connection.input.extend_from_slice(&chunk[..len]);
+            match connection.read_head(|head| self.route(head)) {
+                Ok(Some(page)) => break page,
+                Ok(None) if len > 0 => {}
+                Ok(None) | Err(Invalid::LargeHead) => return Ok(()),
+                Err(_) => break Page::text((400, "Bad Request"), "not an HTTP/1.1 request\n"),
             }
-        }
-        let mut headers = [httparse::EMPTY_HEADER; 64];
-        let mut request = httparse::Request::new(&mut headers);
-        if request.parse(&input).is_err() {
-            return reply(socket, "400 Bad Request", TEXT, "not an HTTP/1.1 request\n");
-        }
-        let header = |name: &str| {
-            let found =
-                request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
-            found.and_then(|header| str::from_utf8(header.value).ok()).unwrap_or_default()
         };
-        if !matches!(header("host").split(':').next(), Some("127.0.0.1" | "localhost")) {
-            let why = "open the demo under 127.0.0.1 or localhost\n";
-            return reply(socket, "421 Misdirected Request", TEXT, why);
-        }
-        let path = request.path.and_then(|target| target.split('?').next()).unwrap_or_default();
-        match request.method {
-            Some("GET") => self.get(socket, path),
-            Some("POST") if header("x-demo-token") != self.token => {
-                let why = "the buttons need the address that beachd demo has printed\n";
-                reply(socket, "403 Forbidden", TEXT, why)
-            }
-            Some("POST") if self.press(path).is_some() => reply(socket, "200 OK", TEXT, "ok\n"),
-            _ => reply(socket, "404 Not Found", TEXT, "no such button\n"),
-        }
+
+        let fields = &[
+            ("Content-Security-Policy", policy),
+            ("X-Content-Type-Options", "nosniff"),
+            ("Cache-Control", "no-store"),
+        ];
+        let response = Response { status, content_type, fields };
+        let mut bytes = Vec::new();
+        connection.respond(&response, Content::UntilClose(body.as_bytes()), &mut bytes);
+        socket.write_all(&bytes)?;
+        if content_type == EVENTS { self.stream(socket) } else { Ok(()) }
     }
 
-    fn get(&self, socket: TcpStream, path: &str) -> io::Result<()> {
-        if path == "/" {
-            reply(socket, "200 OK", HTML, INDEX)
-        } else if path == "/events" {
-            self.stream(socket)
-        } else if let Some((content_type, text)) = files::file(path) {
-            reply(socket, "200 OK", content_type, text)
-        } else if let Some(lesson) = path.strip_prefix("/lessons/").and_then(Lesson::named) {
-            // A replay contains its own policy, which allows its inline script.
-            send(socket, "200 OK", HTML, "frame-ancestors 'none'", &lesson.record().html())
-        } else {
-            let why = "no such page; /metrics and /status are at the HTTP ports of the nodes\n";
-            reply(socket, "404 Not Found", TEXT, why)
+    fn route(&self, head: &Head<'_>) -> Page {
+        let header = |name| head.values(name).next().unwrap_or_default();
+        let host = header("host").split(|byte| *byte == b':').next();
+        if !matches!(host, Some(b"127.0.0.1" | b"localhost")) {
+            let why = "open the demo under 127.0.0.1 or localhost\n";
+            return Page::text((421, "Misdirected Request"), why);
+        }
+        let path = head.target.split('?').next().unwrap_or_default();
+        match head.method {
+            "GET" => page(path),
+            "POST" if header("x-demo-token") != self.token.as_bytes() => {
+                let why = "the buttons need the address that beachd demo has printed\n";
+                Page::text((403, "Forbidden"), why)
+            }
+            "POST" if self.press(path).is_some() => Page::text(OK, "ok\n"),
+            _ => Page::text(NOT_FOUND, "no such button\n"),
         }
     }
 
@@ -115,7 +134,6 @@ impl Web {
 
     /// Sends what has changed. A slow viewer misses the frames between two writes.
     fn stream(&self, mut socket: TcpStream) -> io::Result<()> {
-        socket.write_all(head("200 OK", "text/event-stream", POLICY).as_bytes())?;
         let (mut sent_frame, mut sent_demo) = (None, None);
         loop {
             for poll in 0..POLLS_PER_EVENT {
@@ -136,18 +154,18 @@ impl Web {
     }
 }
 
-/// The head of a response that ends with its connection.
-fn head(status: &str, content_type: &str, policy: &str) -> String {
-    format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Security-Policy: {policy}\r\n\
-         X-Content-Type-Options: nosniff\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n"
-    )
-}
-
-fn reply(socket: TcpStream, status: &str, content_type: &str, body: &str) -> io::Result<()> {
-    send(socket, status, content_type, POLICY, body)
-}
-
-fn send(mut to: TcpStream, status: &str, kind: &str, policy: &str, body: &str) -> io::Result<()> {
-    to.write_all((head(status, kind, policy) + body).as_bytes())
+fn page(path: &str) -> Page {
+    if path == "/" {
+        Page::of_type(HTML, INDEX)
+    } else if path == "/events" {
+        Page::of_type(EVENTS, "")
+    } else if let Some((content_type, text)) = files::file(path) {
+        Page::of_type(content_type, text)
+    } else if let Some(lesson) = path.strip_prefix("/lessons/").and_then(Lesson::named) {
+        // A replay contains its own policy, which allows its inline script.
+        Page { policy: "frame-ancestors 'none'", ..Page::of_type(HTML, &lesson.record().html()) }
+    } else {
+        let why = "no such page; /metrics and /status are at the HTTP ports of the nodes\n";
+        Page::text(NOT_FOUND, why)
+    }
 }

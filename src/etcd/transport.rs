@@ -107,7 +107,7 @@ impl EtcdPort {
         let mut words = first_bytes.splitn(3, |byte| *byte == b' ').map(std::str::from_utf8);
         let transport: Box<dyn Transport> = match (words.next()?.ok()?, words.next()?.ok()?) {
             ("PRI", "*") => Box::new(Http2::new()),
-            (_, target) if is_etcd_path(target) => Box::new(Http1::default()),
+            (_, target) if is_etcd_path(target) => Box::new(Http1::new()),
             _ => return None,
         };
         let is_http2 = first_bytes.starts_with(b"PRI ");

@@ -1,23 +1,25 @@
 //! [`Http1`]: etcd's JSON over HTTP/1.1, one request after the other.
 //!
-//! A request's body has a length or chunks, and is passed on as it arrives, because the requests of
-//! a watch may be a stream. Each message of a response stream is one chunk, because some clients
-//! parse every chunk alone. Only a message that is sent in pieces spans several chunks. A request
-//! may also turn the connection into a [`WebSocket`].
+//! A request's body is passed to its call as it arrives, because the requests of a watch may be a
+//! stream. Each message of a response stream is one chunk, because some clients parse every chunk
+//! alone. Only a message that is sent in pieces spans several chunks. A request may also turn the
+//! connection into a [`WebSocket`].
 
 use super::Transport;
 use super::websocket::{Handshake, WebSocket, write_close};
 use crate::SendBuffer;
-use crate::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
+use crate::http_framing::{
+    Connection, Content, Head, Invalid, Response, Rules, Syntax, TEXT, write_head,
+};
 use crate::route::route;
-use crate::{CallId, Calls, Codec, NodePort, Refusal};
+use crate::{CallId, Calls, Codec, NodePort, Opening, Refusal};
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 
-/// The most bytes of a request's head, of a chunk's size line, and of later requests that wait for
-/// a response.
-const MAX_HEAD_BYTES: usize = 16 << 10;
+/// The limit of a head also applies to later requests that wait for a response.
+const RULES: Rules =
+    Rules { syntax: Syntax::Lenient, max_line_bytes: usize::MAX, max_head_bytes: 16 << 10 };
 
 const BAD_REQUEST: Refusal =
     Refusal { status: (400, "Bad Request"), body: "This is not a valid request of HTTP/1.1.\n" };
@@ -28,43 +30,17 @@ const LARGE_HEAD: Refusal = Refusal {
 const NEEDS_HTTP2: Refusal =
     Refusal { status: (505, "HTTP Version Not Supported"), body: "gRPC needs HTTP/2.\n" };
 
-/// The part of a request that is expected next.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Reading {
-    #[default]
-    Head,
-    Body(Body),
-    /// Nothing: the request is complete.
-    Done,
-}
-
-/// How far the response is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Writing {
-    /// There is no request, or its response is complete.
-    #[default]
-    Done,
-    Head,
-    Stream,
-}
-
 /// The state of one HTTP/1.1 connection, which has at most one open call.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Http1 {
-    input: BytesMut,
+    connection: Connection,
     /// The call of the last request.
     call: CallId,
     /// The content type of its response.
     content_type: &'static str,
-    reading: Reading,
-    writing: Writing,
     /// Output that belongs to no call: `100 Continue`, or a refusal.
     own: Vec<u8>,
-    /// The client uses HTTP/1.0, which has no chunks.
-    is_old: bool,
-    /// The connection ends after this response.
-    is_last: bool,
-    /// `input` has been searched, and more bytes or the end of a response are needed.
+    /// The input has been searched, and more bytes or the end of a response are needed.
     is_stuck: bool,
     /// The call waits until the output is below its limit.
     waits_to_write: bool,
@@ -72,17 +48,17 @@ pub(super) struct Http1 {
     websocket: Option<WebSocket>,
 }
 
-impl crate::Head for Head<'_, '_> {
+impl crate::Head for Head<'_> {
     fn method(&self) -> &str {
-        self.method()
+        self.method
     }
 
     fn path(&self) -> &str {
-        self.target().split('?').next().unwrap_or_default()
+        self.target.split('?').next().unwrap_or_default()
     }
 
     fn query(&self) -> &str {
-        self.target().split_once('?').map_or("", |(_, query)| query)
+        self.target.split_once('?').map_or("", |(_, query)| query)
     }
 
     fn header(&self, name: &str) -> Option<&str> {
@@ -91,12 +67,46 @@ impl crate::Head for Head<'_, '_> {
     }
 }
 
-/// Whether the first header with this name has this value.
-fn has_header(head: &impl crate::Head, name: &str, value: &str) -> bool {
-    head.header(name).is_some_and(|found| found.eq_ignore_ascii_case(value))
+impl From<Invalid> for Refusal {
+    fn from(invalid: Invalid) -> Self {
+        if invalid == Invalid::LargeHead { LARGE_HEAD } else { BAD_REQUEST }
+    }
+}
+
+/// Routes a request, and appends the interim response that its client waits for.
+fn accept(
+    head: &Head<'_>,
+    node: &dyn NodePort,
+    out: &mut Vec<u8>,
+) -> Result<(Opening, Option<WebSocket>), Refusal> {
+    let handshake = Handshake::of(head);
+    let opening = match &handshake {
+        Some(handshake) => route(handshake, node)?,
+        None => route(head, node)?,
+    };
+    if opening.codec == Codec::Grpc {
+        return Err(NEEDS_HTTP2);
+    }
+    let websocket = handshake.map(|handshake| handshake.accept(out)).transpose()?;
+    if head.expects_continue() {
+        write_head(out, (100, "Continue"), []);
+    }
+    Ok((opening, websocket))
 }
 
 impl Http1 {
+    pub fn new() -> Self {
+        Self {
+            connection: Connection::new(&RULES),
+            call: CallId::default(),
+            content_type: "",
+            own: Vec::new(),
+            is_stuck: false,
+            waits_to_write: false,
+            websocket: None,
+        }
+    }
+
     /// Takes the next part of a request. Returns `Ok(false)` if it has not arrived yet.
     fn step(
         &mut self,
@@ -104,101 +114,56 @@ impl Http1 {
         calls: &mut Calls,
         node: &dyn NodePort,
     ) -> Result<bool, Refusal> {
+        let Self { connection, own, .. } = self;
         if let Some(websocket) = &mut self.websocket {
-            let step = websocket.step(&mut self.input, (calls, self.call), &mut self.own);
+            let step = websocket.step(&mut connection.input, (calls, self.call), own);
             return Ok(step.unwrap_or_else(|code| {
-                write_close(code, &mut self.own);
+                write_close(code, own);
                 calls.close(self.call);
-                self.writing = Writing::Done;
+                connection.end_response();
                 false
             }));
         }
-        match &mut self.reading {
-            Reading::Done if self.writing == Writing::Done && !self.is_last => {
-                self.reading = Reading::Head;
-            }
-            Reading::Done => return Ok(false),
-            Reading::Head => return self.take_head(now, calls, node),
-            Reading::Body(body) => {
-                let Some(part) = body.next(&self.input).map_err(|_| BAD_REQUEST)? else {
-                    return self.wait_for_input();
-                };
-                if !part.data.is_empty() || body.is_complete() {
-                    calls.receive(self.call, part.data, body.is_complete());
-                }
-                self.input.advance(part.used);
-                if body.is_complete() {
-                    self.reading = Reading::Done;
-                }
-            }
-        }
-        Ok(true)
-    }
 
-    fn wait_for_input(&self) -> Result<bool, Refusal> {
-        if self.input.len() < MAX_HEAD_BYTES { Ok(false) } else { Err(LARGE_HEAD) }
-    }
-
-    fn take_head(
-        &mut self,
-        now: Nanos,
-        calls: &mut Calls,
-        node: &dyn NodePort,
-    ) -> Result<bool, Refusal> {
-        let mut fields = field_space();
-        let mut head = Head::new(&mut fields);
-        let Some(used) = head.parse(&self.input).map_err(|_| BAD_REQUEST)? else {
-            return self.wait_for_input();
+        let head = connection.read_head(|head| (head.is_1_1, accept(head, node, own)))?;
+        let Some((is_1_1, accepted)) = head else {
+            return Ok(connection.read_body(|data, is_end| calls.receive(self.call, data, is_end))?);
         };
-        let body = head.body(Syntax::Lenient).map_err(|_| BAD_REQUEST)?;
-        let handshake = Handshake::of(&head);
-        let opening = match &handshake {
-            Some(handshake) => route(handshake, node)?,
-            None => route(&head, node)?,
-        };
-        if opening.codec == Codec::Grpc {
-            return Err(NEEDS_HTTP2);
+        let (opening, websocket) = accepted?;
+        if !is_1_1 || websocket.is_some() {
+            connection.close();
         }
-        self.websocket = handshake.map(|handshake| handshake.accept(&mut self.own)).transpose()?;
-        self.is_last |= self.websocket.is_some();
-        self.is_old = !head.is_1_1();
-        self.is_last |= self.is_old || has_header(&head, "connection", "close");
-        if has_header(&head, "expect", "100-continue") && !self.is_old {
-            write_head(&mut self.own, (100, "Continue"), &[]);
-        }
-        self.input.advance(used);
+        self.websocket = websocket;
         self.content_type = opening.content_type();
         self.call = calls.open(now, opening);
-        self.reading = Reading::Body(body);
-        self.writing = Writing::Head;
         Ok(true)
     }
 
-    /// Appends the head of a response. `framing` is the field that delimits its body.
-    fn head(&self, status: (u16, &str), kind: &str, framing: (&str, &str), out: &mut Vec<u8>) {
-        let close = if self.is_last { "close" } else { "" };
-        write_head(out, status, &[("Content-Type", kind), framing, ("Connection", close)]);
-    }
-
-    fn whole(&self, status: (u16, &str), content_type: &str, body: &[u8], out: &mut Vec<u8>) {
-        self.head(status, content_type, ("Content-Length", &body.len().to_string()), out);
-        out.extend_from_slice(body);
-    }
-
-    /// Appends one chunk of a stream. An empty chunk ends the stream.
-    fn chunk(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        if std::mem::replace(&mut self.writing, Writing::Stream) == Writing::Head {
-            let coding = if self.is_old { "" } else { "chunked" };
-            self.head((200, "OK"), "application/json", ("Transfer-Encoding", coding), out);
+    /// Ends the connection. The client learns the reason, unless a response has begun.
+    fn refuse(&mut self, Refusal { status, body }: Refusal) {
+        self.connection.close();
+        if self.connection.owes_head() {
+            let response = Response { status, content_type: TEXT, fields: &[] };
+            self.connection.respond(&response, Content::Whole(body.as_bytes()), &mut self.own);
         }
-        if self.is_old { out.extend_from_slice(bytes) } else { write_chunk(out, bytes) }
+        self.connection.end_response();
+    }
+
+    /// Appends one part of a stream. An empty part ends the stream.
+    fn send_part(&mut self, part: &[u8], out: &mut Vec<u8>) {
+        if self.connection.owes_head() {
+            let response =
+                Response { status: (200, "OK"), content_type: "application/json", fields: &[] };
+            self.connection.respond(&response, Content::Parts, out);
+        }
+        self.connection.send_part(part, out);
     }
 }
 
 impl Transport for Http1 {
     fn feed(&mut self, bytes: &[u8]) {
         self.is_stuck &= bytes.is_empty();
-        self.input.extend_from_slice(bytes);
+        self.connection.input.extend_from_slice(bytes);
     }
 
     fn receive(&mut self, now: Nanos, calls: &mut Calls, node: &dyn NodePort) {
@@ -208,22 +173,14 @@ impl Transport for Http1 {
         while !self.is_stuck && !self.is_finished() {
             match self.step(now, calls, node) {
                 Ok(has_moved) => self.is_stuck = !has_moved,
-                Err(Refusal { status, body }) => {
-                    // The start of the next request cannot be found after an error.
-                    self.is_last = true;
-                    if self.reading == Reading::Head || self.writing == Writing::Head {
-                        let mut own = std::mem::take(&mut self.own);
-                        self.whole(status, "text/plain; charset=utf-8", body.as_bytes(), &mut own);
-                        self.own = own;
-                    }
+                Err(refusal) => {
+                    self.refuse(refusal);
                     calls.close(self.call);
-                    self.reading = Reading::Done;
-                    self.writing = Writing::Done;
                 }
             }
         }
-        if self.input.is_empty() {
-            self.input = BytesMut::new();
+        if self.connection.input.is_empty() {
+            self.connection.input = BytesMut::new();
         }
     }
 
@@ -233,7 +190,7 @@ impl Transport for Http1 {
             while let Some((_, next)) = calls.take_output() {
                 match next {
                     // Nothing follows the frame that closes a WebSocket.
-                    _ if self.websocket.is_some() && self.writing == Writing::Done => {}
+                    _ if self.websocket.is_some() && self.connection.is_finished() => {}
                     _ if let Some(websocket) = &mut self.websocket => {
                         if !websocket.send(&next, out) {
                             self.waits_to_write = true;
@@ -241,17 +198,19 @@ impl Transport for Http1 {
                         }
                     }
                     crate::Output::Message(bytes) => {
-                        self.chunk(&bytes.joined(), out);
+                        self.send_part(&bytes.joined(), out);
                         self.waits_to_write = true;
                         continue;
                     }
-                    crate::Output::End(_) => self.chunk(&[], out),
+                    crate::Output::End(_) => self.send_part(&[], out),
                     crate::Output::Whole(status, body) => {
-                        self.whole(status, self.content_type, &body, out)
+                        let response =
+                            Response { status, content_type: self.content_type, fields: &[] };
+                        self.connection.respond(&response, Content::Whole(&body), out);
                     }
                 }
                 calls.close(self.call);
-                self.writing = Writing::Done;
+                self.connection.end_response();
                 self.is_stuck = false;
                 self.waits_to_write = false;
             }
@@ -262,7 +221,7 @@ impl Transport for Http1 {
     }
 
     fn close(&mut self) {
-        self.is_last = true;
+        self.connection.close();
     }
 
     fn is_runnable(&self) -> bool {
@@ -270,15 +229,15 @@ impl Transport for Http1 {
     }
 
     fn wants_bytes(&self) -> bool {
-        !self.is_finished() && self.input.len() < MAX_HEAD_BYTES
+        !self.is_finished() && !self.connection.is_input_full()
     }
 
     fn is_finished(&self) -> bool {
-        self.is_last && self.writing == Writing::Done
+        self.connection.is_finished()
     }
 
     fn input_bytes(&self) -> usize {
-        self.input.len()
+        self.connection.input.len()
     }
 
     fn blocked_bytes(&self) -> usize {

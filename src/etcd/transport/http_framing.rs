@@ -1,25 +1,37 @@
-//! HTTP/1.1 framing (RFC 9112) for the HTTP port and for etcd's JSON gateway. It finds where the
-//! head and the body of a request end, and it encodes the head and the chunks of a response.
+//! [`Connection`]: the server's side of HTTP/1.1 (RFC 9112), without a socket. The HTTP port,
+//! etcd's JSON gateway, and the demo use it, each with its own [`Rules`] and routes.
 //!
 //! ```text
-//!  Head::parse ─▶ Head::body ─▶ Body::next, until Body::is_complete ─▶ the next request
+//!  input ─▶ read_head ─▶ the caller's route ─┬─▶ read_body, until it ends ─┬─▶ the next request
+//!                                            └─▶ respond, and send_part ───┘
 //! ```
 //!
 //! Invariants:
-//! - This module buffers nothing. The caller keeps the bytes, and limits how many it waits for.
+//! - One request is open at a time. Its response may begin or end before its body has arrived.
+//! - A body is passed on as it arrives. Only a head or a chunk's line waits, up to a limit.
 //! - A request with two lengths is refused, because a proxy may have used the other one.
+//! - An [`Invalid`] request is the last one, because the start of the next one cannot be found.
 //!
-//! Each port has its own size limits, and maps a [`FramingError`] to its own reply.
+//! The caller words the reply to an invalid request, and enforces the timeouts.
 
+use bytes::{Buf, BytesMut};
 use httparse::{EMPTY_HEADER, Header, Status};
 use std::io::Write;
 
 /// The most fields in the head of a request.
 pub const MAX_FIELDS: usize = 64;
+/// The content type of plain text.
+pub const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Space for the fields of one [`Head`].
-pub const fn field_space<'b>() -> [Header<'b>; MAX_FIELDS] {
-    [EMPTY_HEADER; MAX_FIELDS]
+/// The limits of a port.
+#[derive(Debug)]
+pub struct Rules {
+    /// The forms of bodies that it accepts.
+    pub syntax: Syntax,
+    /// The longest request line.
+    pub max_line_bytes: usize,
+    /// A head, or a line of a chunked body, must end within this many bytes.
+    pub max_head_bytes: usize,
 }
 
 /// How closely a port follows RFC 9112.
@@ -50,43 +62,266 @@ pub enum FramingError {
     BadChunk,
 }
 
+/// The reason why a request cannot be read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Invalid {
+    /// It exceeds [`Rules::max_line_bytes`].
+    LongLine,
+    /// It exceeds [`Rules::max_head_bytes`].
+    LargeHead,
+    /// Its head is malformed.
+    Head(httparse::Error),
+    /// Its body is malformed.
+    Body(FramingError),
+}
+
+/// The head of a response.
+pub struct Response<'a> {
+    /// The code and its reason.
+    pub status: (u16, &'a str),
+    /// The media type of the content.
+    pub content_type: &'a str,
+    /// Further fields. One with an empty value is left out.
+    pub fields: &'a [(&'a str, &'a str)],
+}
+
+/// The content of a response, and the way in which the client finds its end.
+pub enum Content<'a> {
+    /// These bytes, with their length.
+    Whole(&'a [u8]),
+    /// The parts of [`Connection::send_part`]. They are chunks, except in HTTP/1.0.
+    Parts,
+    /// These bytes, and all that the caller sends until it closes the connection.
+    UntilClose(&'a [u8]),
+}
+
+/// How far the response is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Writing {
+    /// There is no request, or its response is complete.
+    Done,
+    Head,
+    Parts,
+}
+
+/// One connection of a client.
+#[derive(Debug)]
+pub struct Connection {
+    rules: &'static Rules,
+    /// The received bytes that have not been read yet. The caller appends to them.
+    pub input: BytesMut,
+    /// The rest of the last request, unless that request is complete.
+    body: Option<Body>,
+    /// The bytes that have been read of the last request.
+    read_bytes: usize,
+    writing: Writing,
+    /// The last request uses HTTP/1.1, which has chunks.
+    is_1_1: bool,
+    /// Its method is HEAD, so its response has no content.
+    is_head: bool,
+    /// The connection ends after its response.
+    is_last: bool,
+}
+
+impl Connection {
+    /// A connection that waits for its first request.
+    pub fn new(rules: &'static Rules) -> Self {
+        Self {
+            rules,
+            input: BytesMut::new(),
+            body: None,
+            read_bytes: 0,
+            writing: Writing::Done,
+            is_1_1: false,
+            is_head: false,
+            is_last: false,
+        }
+    }
+
+    /// Passes the head of the next request to `route`, and returns its result. Returns `None` if
+    /// that head has not arrived yet, or if the last request is still open.
+    pub fn read_head<T>(
+        &mut self,
+        route: impl FnOnce(&Head<'_>) -> T,
+    ) -> Result<Option<T>, Invalid> {
+        if self.body.is_some() || self.writing != Writing::Done || self.is_last {
+            return Ok(None);
+        }
+        let routed = self.parse_head(route);
+        if !matches!(routed, Ok(None)) {
+            self.writing = Writing::Head;
+        }
+        routed.inspect_err(|_| self.close())
+    }
+
+    fn parse_head<T>(&mut self, route: impl FnOnce(&Head<'_>) -> T) -> Result<Option<T>, Invalid> {
+        let mut fields = [EMPTY_HEADER; MAX_FIELDS];
+        let mut request = httparse::Request::new(&mut fields);
+        let parsed = request.parse(&self.input);
+        // The method is known even if a later part of the head is invalid.
+        self.is_head = request.method == Some("HEAD");
+
+        // Empty lines before the request do not count.
+        let line = self.input.trim_ascii_start();
+        let line_bytes = line.iter().position(|byte| *byte == b'\n').unwrap_or(line.len());
+        if line_bytes > self.rules.max_line_bytes {
+            return Err(Invalid::LongLine);
+        }
+        let Status::Complete(len) = parsed.map_err(Invalid::Head)? else {
+            return self.check_waiting_input().map(|()| None);
+        };
+
+        let head = Head {
+            method: request.method.unwrap_or_default(),
+            target: request.path.unwrap_or_default(),
+            is_1_1: request.version == Some(1),
+            fields: request.headers,
+        };
+        self.body = Some(head.body(self.rules.syntax).map_err(Invalid::Body)?);
+        self.is_1_1 = head.is_1_1;
+        self.is_last = head.has_member("connection", "close")
+            || !head.is_1_1 && !head.has_member("connection", "keep-alive");
+        let routed = route(&head);
+        self.input.advance(len);
+        self.read_bytes = len;
+        Ok(Some(routed))
+    }
+
+    /// Passes the arrived parts of the body to `receive`, each with whether it is the last one.
+    /// Returns whether it has reached the end of the body in this call.
+    pub fn read_body(&mut self, receive: impl FnMut(&[u8], bool)) -> Result<bool, Invalid> {
+        self.parse_body(receive).inspect_err(|_| self.close())
+    }
+
+    fn parse_body(&mut self, mut receive: impl FnMut(&[u8], bool)) -> Result<bool, Invalid> {
+        let Some(body) = &mut self.body else { return Ok(false) };
+        while !body.is_complete() {
+            let Some(Part { used, data }) = body.next(&self.input).map_err(Invalid::Body)? else {
+                return self.check_waiting_input().map(|()| false);
+            };
+            if !data.is_empty() || body.is_complete() {
+                receive(data, body.is_complete());
+            }
+            self.input.advance(used);
+            self.read_bytes = self.read_bytes.saturating_add(used);
+        }
+        self.body = None;
+        Ok(true)
+    }
+
+    fn check_waiting_input(&self) -> Result<(), Invalid> {
+        if self.is_input_full() { Err(Invalid::LargeHead) } else { Ok(()) }
+    }
+
+    /// Whether the input has reached its limit.
+    pub fn is_input_full(&self) -> bool {
+        self.input.len() >= self.rules.max_head_bytes
+    }
+
+    /// The least size of a request whose body is incomplete.
+    pub fn min_request_bytes(&self) -> u64 {
+        let announced = self.body.map_or(0, |body| body.announced_bytes());
+        announced.saturating_add((self.read_bytes + self.input.len()) as u64)
+    }
+
+    /// Appends the head of the response and its first content to `out`.
+    pub fn respond(&mut self, response: &Response<'_>, content: Content<'_>, out: &mut Vec<u8>) {
+        let length;
+        self.writing = Writing::Done;
+        let (framing, bytes) = match content {
+            Content::Whole(bytes) => {
+                length = bytes.len().to_string();
+                (("Content-Length", length.as_str()), bytes)
+            }
+            Content::Parts => {
+                self.writing = Writing::Parts;
+                self.is_last |= !self.is_1_1;
+                (("Transfer-Encoding", if self.is_1_1 { "chunked" } else { "" }), &[][..])
+            }
+            Content::UntilClose(bytes) => {
+                self.close();
+                (("Content-Length", ""), bytes)
+            }
+        };
+
+        let first = [("Content-Type", response.content_type), framing];
+        let last = [("Connection", if self.is_last { "close" } else { "" })];
+        write_head(out, response.status, first.iter().chain(response.fields).chain(&last));
+        if !self.is_head {
+            out.extend_from_slice(bytes);
+        }
+    }
+
+    /// Appends one of the [`Content::Parts`] to `out`. The last part must be empty, and
+    /// [`Connection::end_response`] follows it.
+    pub fn send_part(&self, part: &[u8], out: &mut Vec<u8>) {
+        if self.is_1_1 {
+            write!(out, "{:x}\r\n", part.len()).expect("a vector takes all bytes");
+            out.extend_from_slice(part);
+            out.extend_from_slice(b"\r\n");
+        } else {
+            out.extend_from_slice(part);
+        }
+    }
+
+    /// Sends nothing more for the last request.
+    pub fn end_response(&mut self) {
+        self.writing = Writing::Done;
+    }
+
+    /// Whether the response to the last request has not begun.
+    pub fn owes_head(&self) -> bool {
+        self.writing == Writing::Head
+    }
+
+    /// Reads no further request.
+    pub fn close(&mut self) {
+        self.is_last = true;
+    }
+
+    /// Whether the connection ends after the present response.
+    pub const fn is_last(&self) -> bool {
+        self.is_last
+    }
+
+    /// Whether the last response is complete.
+    pub fn is_finished(&self) -> bool {
+        self.is_last && self.writing == Writing::Done
+    }
+}
+
 /// The request line and the fields of a request.
-pub struct Head<'h, 'b>(httparse::Request<'h, 'b>);
-
-impl<'h, 'b> Head<'h, 'b> {
-    /// An empty head that keeps its fields in this [space](field_space).
-    pub fn new(fields: &'h mut [Header<'b>]) -> Self {
-        Self(httparse::Request::new(fields))
-    }
-
-    /// Returns the length of the head that begins `input`, or `None` while it is incomplete.
-    pub fn parse(&mut self, input: &'b [u8]) -> Result<Option<usize>, httparse::Error> {
-        self.0.parse(input).map(complete)
-    }
-
-    /// The method. It is known even if a later part of the head is invalid.
-    pub fn method(&self) -> &'b str {
-        self.0.method.unwrap_or_default()
-    }
-
+pub struct Head<'b> {
+    /// The method, such as `GET`.
+    pub method: &'b str,
     /// The target as the client has sent it, with any query.
-    pub fn target(&self) -> &'b str {
-        self.0.path.unwrap_or_default()
-    }
-
+    pub target: &'b str,
     /// Whether the version is HTTP/1.1. The only other version is HTTP/1.0.
-    pub fn is_1_1(&self) -> bool {
-        self.0.version == Some(1)
-    }
+    pub is_1_1: bool,
+    fields: &'b [Header<'b>],
+}
 
+impl<'b> Head<'b> {
     /// The values of all fields with this name.
     pub fn values(&self, name: &str) -> impl Iterator<Item = &'b [u8]> {
-        let fields = self.0.headers.iter();
+        let fields = self.fields.iter();
         fields.filter(move |field| field.name.eq_ignore_ascii_case(name)).map(|field| field.value)
     }
 
+    /// Whether a field that is a list has this member.
+    pub fn has_member(&self, name: &str, member: &str) -> bool {
+        self.values(name)
+            .flat_map(|value| value.split(|byte| *byte == b','))
+            .any(|one| one.trim_ascii().eq_ignore_ascii_case(member.as_bytes()))
+    }
+
+    /// Whether the client waits for `100 Continue` before it sends the body.
+    pub fn expects_continue(&self) -> bool {
+        self.is_1_1 && self.has_member("expect", "100-continue")
+    }
+
     /// Returns the decoder for the body that follows this head.
-    pub fn body(&self, syntax: Syntax) -> Result<Body, FramingError> {
+    fn body(&self, syntax: Syntax) -> Result<Body, FramingError> {
         let is_lenient = syntax == Syntax::Lenient;
         let mut codings = self.values("transfer-encoding");
         let mut lengths = self.values("content-length");
@@ -96,7 +331,7 @@ impl<'h, 'b> Head<'h, 'b> {
                 let left = parse_length(length, syntax).ok_or(FramingError::BadLength)?;
                 State::Data { left, is_chunk: false }
             }
-            (Some(coding), None) if codings.next().is_none() && (self.is_1_1() || is_lenient) => {
+            (Some(coding), None) if codings.next().is_none() && (self.is_1_1 || is_lenient) => {
                 if !coding.trim_ascii().eq_ignore_ascii_case(b"chunked") {
                     return Err(FramingError::UnknownCoding);
                 }
@@ -144,28 +379,28 @@ enum State {
 }
 
 /// The result of one step of a [`Body`].
-pub struct Part<'a> {
+struct Part<'a> {
     /// The number of input bytes that the step consumed.
-    pub used: usize,
+    used: usize,
     /// The content among those bytes. It is empty if they only delimit chunks.
-    pub data: &'a [u8],
+    data: &'a [u8],
 }
 
 /// Decodes the body of one request as it arrives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Body {
+struct Body {
     state: State,
     syntax: Syntax,
 }
 
 impl Body {
     /// Whether the last part has been decoded.
-    pub fn is_complete(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.state == State::Complete
     }
 
     /// The number of bytes that `Content-Length` still promises. It is 0 for a chunked body.
-    pub const fn announced_bytes(&self) -> u64 {
+    const fn announced_bytes(&self) -> u64 {
         match self.state {
             State::Data { left, is_chunk: false } => left,
             _ => 0,
@@ -174,7 +409,7 @@ impl Body {
 
     /// Decodes the part that begins `input`. Returns `None` if that part has not arrived yet, or if
     /// the body is complete.
-    pub fn next<'a>(&mut self, input: &'a [u8]) -> Result<Option<Part<'a>>, FramingError> {
+    fn next<'a>(&mut self, input: &'a [u8]) -> Result<Option<Part<'a>>, FramingError> {
         let mut data: &[u8] = &[];
         let step = match self.state {
             State::Complete => None,
@@ -214,7 +449,8 @@ impl Body {
 
     fn trailers(&self, input: &[u8]) -> Result<Option<(usize, State)>, FramingError> {
         match self.syntax {
-            Syntax::Strict => match httparse::parse_headers(input, &mut field_space()) {
+            Syntax::Strict => match httparse::parse_headers(input, &mut [EMPTY_HEADER; MAX_FIELDS])
+            {
                 Ok(parsed) => Ok(complete(parsed).map(|(used, _)| (used, State::Complete))),
                 Err(_) => Err(FramingError::BadChunk),
             },
@@ -227,18 +463,15 @@ impl Body {
 }
 
 /// Appends the head of a response. A field with an empty value is left out.
-pub fn write_head(out: &mut Vec<u8>, (status, reason): (u16, &str), fields: &[(&str, &str)]) {
+pub(super) fn write_head<'a>(
+    out: &mut Vec<u8>,
+    (status, reason): (u16, &str),
+    fields: impl IntoIterator<Item = &'a (&'a str, &'a str)>,
+) {
     write!(out, "HTTP/1.1 {status} {reason}\r\n").expect("a vector takes all bytes");
-    for (name, value) in fields.iter().filter(|(_, value)| !value.is_empty()) {
+    for (name, value) in fields.into_iter().filter(|(_, value)| !value.is_empty()) {
         out.extend([name, ": ", value, "\r\n"].into_iter().flat_map(str::bytes));
     }
-    out.extend_from_slice(b"\r\n");
-}
-
-/// Appends one chunk of a response. An empty chunk ends the response.
-pub fn write_chunk(out: &mut Vec<u8>, data: &[u8]) {
-    write!(out, "{:x}\r\n", data.len()).expect("a vector takes all bytes");
-    out.extend_from_slice(data);
     out.extend_from_slice(b"\r\n");
 }
 
@@ -251,19 +484,24 @@ mod tests {
 
     /// The content of a request whose body arrives byte by byte. The body must end with `input`.
     fn decode(head: &str, input: &str, syntax: Syntax) -> Result<String, FramingError> {
-        let text = format!("POST / HTTP/{head}\r\n\r\n");
-        let mut fields = field_space();
-        let mut head = Head::new(&mut fields);
-        assert_eq!(head.parse(text.as_bytes()), Ok(Some(text.len())));
-        let mut body = head.body(syntax)?;
+        const STRICT: Rules =
+            Rules { syntax: Syntax::Strict, max_line_bytes: 100, max_head_bytes: 100 };
+        const LENIENT: Rules = Rules { syntax: Syntax::Lenient, ..STRICT };
+        let of_body = |invalid| match invalid {
+            Invalid::Body(error) => error,
+            other => panic!("{other:?}"),
+        };
+        let mut connection =
+            Connection::new(if syntax == Syntax::Strict { &STRICT } else { &LENIENT });
+        connection.input.extend(format!("POST / HTTP/{head}\r\n\r\n").bytes());
+        assert_eq!(connection.read_head(|_| ()).map_err(of_body)?, Some(()));
+        assert!(connection.input.is_empty());
+
         let mut content = Vec::new();
-        let mut at = 0;
         for end in 0..=input.len() {
-            while let Some(part) = body.next(&input.as_bytes()[at..end])? {
-                content.extend_from_slice(part.data);
-                at += part.used;
-            }
-            assert_eq!(body.is_complete(), end == input.len(), "{:?}", &input[..end]);
+            connection.input.extend(input.as_bytes()[..end].last());
+            let read = connection.read_body(|data, _| content.extend_from_slice(data));
+            assert_eq!(read.map_err(of_body)?, end == input.len(), "{:?}", &input[..end]);
         }
         Ok(String::from_utf8(content).unwrap())
     }

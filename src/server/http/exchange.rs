@@ -1,7 +1,7 @@
 //! A connection of the HTTP port: requests in, answers out, one after the other.
 
 use super::Pages;
-use super::page::{Answer, Page, answer};
+use super::page::{Answer, Responder};
 use crate::net::transport::Transport;
 use beachdb_base::Nanos;
 use bytes::Bytes;
@@ -21,12 +21,9 @@ const MAX_LINGER_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Exchange {
     socket: Transport,
-    /// Bytes of requests without an answer.
-    input: Vec<u8>,
+    responder: Responder,
     output: Bytes,
     sent: usize,
-    /// Whether the connection ends with this answer.
-    closes: bool,
     /// Bytes dropped while lingering.
     lingered: usize,
     state: State,
@@ -64,10 +61,9 @@ impl Exchange {
         socket.register(token)?;
         Ok(Self {
             socket,
-            input: Vec::new(),
+            responder: Responder::new(),
             output: Bytes::new(),
             sent: 0,
-            closes: false,
             lingered: 0,
             state: State::Reading,
             since: now,
@@ -77,10 +73,14 @@ impl Exchange {
 
     /// Answers that there are too many connections, whatever is asked.
     pub fn refuse(&mut self) {
-        let page = Page::text(503, "too many HTTP connections; try again\n");
-        self.output = page.encode(None, true, false).into();
-        self.closes = true;
-        self.state = State::Writing;
+        let answer = self.responder.refuse();
+        self.begin_answer(answer);
+    }
+
+    fn begin_answer(&mut self, Answer { bytes, streams }: Answer) {
+        self.output = bytes.into();
+        self.sent = 0;
+        self.state = if streams { State::Streaming } else { State::Writing };
     }
 
     /// When the connection times out.
@@ -153,18 +153,8 @@ impl Exchange {
 
     /// Answers the request that is there, or reads more of it.
     fn read(&mut self, now: Nanos, pages: &dyn Pages, may_stream: bool) -> io::Result<bool> {
-        if !self.input.is_empty()
-            && let Some(Answer { bytes, request_len, closes, streams }) = answer(&self.input, pages)
-        {
-            self.input.drain(..request_len);
-            self.output = bytes.into();
-            self.sent = 0;
-            self.closes = closes;
-            match streams {
-                false => self.state = State::Writing,
-                true if may_stream => self.state = State::Streaming,
-                true => self.refuse(),
-            }
+        if let Some(answer) = self.responder.answer(pages, may_stream) {
+            self.begin_answer(answer);
             return Ok(false);
         }
         let mut chunk = [0; 2048];
@@ -174,7 +164,7 @@ impl Exchange {
         } else if std::mem::take(&mut self.is_kept) {
             self.since = now;
         }
-        self.input.extend_from_slice(&chunk[..n]);
+        self.responder.connection.input.extend_from_slice(&chunk[..n]);
         Ok(false)
     }
 
@@ -186,8 +176,7 @@ impl Exchange {
         }
         self.socket.flush()?;
         self.output = Bytes::new();
-        if self.closes {
-            self.input = Vec::new();
+        if self.responder.connection.is_last() {
             if !self.socket.shutdown()? {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
@@ -196,7 +185,7 @@ impl Exchange {
         }
         self.state = State::Reading;
         self.since = now;
-        self.is_kept = self.input.is_empty();
+        self.is_kept = self.responder.connection.input.is_empty();
         Ok(true)
     }
 

@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `exchange` | One connection with its socket |
 //! | `request` | The checks of a request |
-//! | `page` | The pages, and the encoding of a reply |
+//! | `page` | The routes from requests to pages, and the fields of a reply |
 //! | `rounds` | Collects the reports of the members for the frames of the page |
 //!
 //! # Invariants
@@ -23,7 +23,8 @@
 //!   that sends many requests at once cannot block the loop.
 //! - There are at most [`MAX_HTTP_CONNECTIONS`] connections. Each holds at most
 //!   [`MAX_HTTP_REQUEST_BYTES`](beachdb_base::limits::MAX_HTTP_REQUEST_BYTES) of input, plus one
-//!   read. At the limit, the connection that has waited longest for its client is closed.
+//!   read, and one page. At the limit, the connection that has waited longest for its client is
+//!   closed.
 //! - At most [`MAX_VIEWERS`] connections stream events. Each one holds one frame, and misses those
 //!   that come before this one is sent.
 //! - An exchange times out after 5 s. An open connection without a request times out after 75 s.

@@ -1,16 +1,20 @@
-//! The pages, and the bytes of an answer.
+//! [`Responder`]: reads the requests of one connection, and routes each to its page.
+//!
+//! No page uses a request body. The body is skipped, so that the next request can be found. If the
+//! client waits for `100 Continue`, or if the request exceeds [`MAX_HTTP_REQUEST_BYTES`], the port
+//! replies at once and closes the connection.
 
 use super::Pages;
-use super::request::{self, Persists, Refusal, Request};
+use super::request::{RULES, check_host, path_of, refusal};
 use crate::observation::metrics::CONTENT_TYPE;
-use beachdb_etcd::http_framing::write_head;
+use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
+use beachdb_etcd::http_framing::{Connection, Content, Head, Invalid, Response, TEXT};
 use beachdb_etcd::{Probe, ReadFailures};
 use beachdb_page::files;
 use http::StatusCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 const INDEX: &str = "beachd\n\n/healthz\n/readyz\n/status\n/metrics\n";
-const TEXT: &str = "text/plain; charset=utf-8";
 const EVENTS: &str = "text/event-stream";
 const METHODS: &str = "GET, HEAD, OPTIONS";
 /// Methods of RFC 9110 and RFC 5789 that no page here has.
@@ -22,44 +26,134 @@ const END_OF_DATES_S: u64 = 253_402_300_800;
 #[derive(Debug)]
 pub struct Answer {
     pub bytes: Vec<u8>,
-    /// The bytes of the request.
-    pub request_len: usize,
-    /// The connection is closed after that.
-    pub closes: bool,
     /// Events follow these bytes.
     pub streams: bool,
 }
 
 /// The answer to the first request in `input`, or `None` while that is not complete.
-///
-/// The connection stays open if the client asks for that, or has already sent its next request.
-/// Otherwise it is closed, although HTTP/1.1 would keep it open: scripts and small probes read a
-/// page up to the end of the stream.
 pub fn answer(input: &[u8], pages: &dyn Pages) -> Option<Answer> {
-    let wall_s = pages.wall_s().filter(|seconds| *seconds < END_OF_DATES_S);
-    let date = wall_s.map(|s| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(s)));
-    match request::parse(input)? {
-        Ok(request) => {
-            let Request { method, len, persists, .. } = request;
-            let page = route(&request, pages);
-            let has_next = !input[len..].trim_ascii_start().is_empty();
-            let streams = page.content_type == EVENTS && method == "GET";
-            let closes = match persists {
-                Persists::No => true,
-                Persists::Default => streams || !has_next,
-                Persists::Asked => streams,
-            };
-            let bytes = page.encode(date.as_deref(), closes, method == "HEAD");
-            Some(Answer { bytes, request_len: len, closes, streams })
+    let mut responder = Responder::new();
+    responder.connection.input.extend_from_slice(input);
+    responder.answer(pages, true)
+}
+
+/// The HTTP state of one connection, without its socket.
+#[derive(Debug)]
+pub struct Responder {
+    pub connection: Connection,
+    /// The request whose body is being skipped.
+    open: Option<OpenRequest>,
+}
+
+#[derive(Debug)]
+struct OpenRequest {
+    page: Page,
+    is_get: bool,
+    asks_keep_alive: bool,
+    expects_continue: bool,
+}
+
+impl Responder {
+    pub fn new() -> Self {
+        Self { connection: Connection::new(&RULES), open: None }
+    }
+
+    /// The answer to the next request, or `None` while that is not complete.
+    pub fn answer(&mut self, pages: &dyn Pages, may_stream: bool) -> Option<Answer> {
+        let (page, streams) = match self.read(pages).transpose()? {
+            Ok(OpenRequest { page, is_get, .. }) => {
+                let streams = is_get && page.content_type == EVENTS;
+                (page, streams)
+            }
+            Err(refusal) => {
+                self.connection.close();
+                (refusal, false)
+            }
+        };
+        if streams && !may_stream {
+            return Some(self.refuse());
         }
-        Err(Refusal { status, why, is_head }) => {
-            let bytes = Page::text(status, why + "\n").encode(date.as_deref(), true, is_head);
-            Some(Answer { bytes, request_len: input.len(), closes: true, streams: false })
+
+        let wall_s = pages.wall_s().filter(|seconds| *seconds < END_OF_DATES_S);
+        let date = wall_s.map(|s| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(s)));
+        Some(Answer { bytes: self.encode(&page, &date.unwrap_or_default()), streams })
+    }
+
+    /// Answers that there are too many connections, whatever is asked.
+    pub fn refuse(&mut self) -> Answer {
+        self.connection.close();
+        let page = Page::text(503, "too many HTTP connections; try again\n");
+        Answer { bytes: self.encode(&page, ""), streams: false }
+    }
+
+    /// Returns the next request when it can be answered, or the refusal of an invalid one.
+    fn read(&mut self, pages: &dyn Pages) -> Result<Option<OpenRequest>, Page> {
+        let connection = &mut self.connection;
+        let open = |head: &Head<'_>| {
+            check_host(head)?;
+            Ok(OpenRequest {
+                page: route(head, path_of(head)?, pages),
+                is_get: head.method == "GET",
+                asks_keep_alive: head.has_member("connection", "keep-alive"),
+                expects_continue: head.expects_continue(),
+            })
+        };
+        if let Some(opened) = connection.read_head(open).map_err(refusal)? {
+            self.open = Some(opened?);
         }
+        let Some(request) = &self.open else { return Ok(None) };
+
+        let is_complete = match connection.read_body(|_, _| ()) {
+            Err(Invalid::LargeHead) => false,
+            read => read.map_err(refusal)?,
+        };
+        let may_fit = connection.min_request_bytes() <= MAX_HTTP_REQUEST_BYTES as u64;
+        if !is_complete && may_fit && !request.expects_continue {
+            return Ok(None);
+        }
+
+        // HTTP/1.1 would keep the connection by default, but scripts and small probes read a page
+        // up to the end of the stream.
+        let has_next = !connection.input.trim_ascii_start().is_empty();
+        let is_wanted = request.asks_keep_alive || has_next;
+        if !is_complete || !is_wanted {
+            connection.close();
+        }
+        Ok(self.open.take())
+    }
+
+    fn encode(&mut self, page: &Page, date: &str) -> Vec<u8> {
+        let Page { status, content_type, ref body, is_for_browser } = *page;
+        let reason = StatusCode::from_u16(status).ok().and_then(|code| code.canonical_reason());
+        let is_events = content_type == EVENTS;
+        let content = if is_events { Content::UntilClose } else { Content::Whole };
+        if is_events {
+            self.connection.close();
+        }
+
+        // Only the reply to OPTIONS has no content.
+        let is_options = status == 200 && body.is_empty();
+        let for_browser = |value| if is_for_browser { value } else { "" };
+        let fields = &[
+            ("Date", date),
+            ("Content-Security-Policy", for_browser(files::POLICY)),
+            ("X-Content-Type-Options", for_browser("nosniff")),
+            ("Allow", if status == 405 || is_options { METHODS } else { "" }),
+            ("Cache-Control", "no-store"),
+            // nginx would otherwise collect the events in its buffer.
+            ("X-Accel-Buffering", if is_events { "no" } else { "" }),
+            ("Connection", if self.connection.is_last() { "" } else { "keep-alive" }),
+        ];
+        let response =
+            Response { status: (status, reason.unwrap_or_default()), content_type, fields };
+        let mut bytes = Vec::new();
+        self.connection.respond(&response, content(body.as_bytes()), &mut bytes);
+        bytes
     }
 }
 
 /// A page with its status.
+#[derive(Debug)]
 pub struct Page {
     status: u16,
     content_type: &'static str,
@@ -76,36 +170,10 @@ impl Page {
     fn of_type(content_type: &'static str, body: String) -> Self {
         Self { content_type, ..Self::text(200, body) }
     }
-
-    pub fn encode(&self, date: Option<&str>, closes: bool, head_only: bool) -> Vec<u8> {
-        let reason = StatusCode::from_u16(self.status).ok().and_then(|s| s.canonical_reason());
-        // Only the reply to OPTIONS has no content.
-        let is_options = self.status == 200 && self.body.is_empty();
-        let length = (self.content_type != EVENTS).then(|| self.body.len().to_string());
-        let for_browser = |value| if self.is_for_browser { value } else { "" };
-        let fields = [
-            ("Date", date.unwrap_or_default()),
-            ("Content-Type", self.content_type),
-            ("Content-Length", length.as_deref().unwrap_or_default()),
-            ("Content-Security-Policy", for_browser(files::POLICY)),
-            ("X-Content-Type-Options", for_browser("nosniff")),
-            ("Allow", if self.status == 405 || is_options { METHODS } else { "" }),
-            ("Cache-Control", "no-store"),
-            // nginx would otherwise collect the events in its buffer.
-            ("X-Accel-Buffering", if self.content_type == EVENTS { "no" } else { "" }),
-            ("Connection", if closes { "close" } else { "keep-alive" }),
-        ];
-        let mut bytes = Vec::new();
-        write_head(&mut bytes, (self.status, reason.unwrap_or_default()), &fields);
-        if !head_only {
-            bytes.extend_from_slice(self.body.as_bytes());
-        }
-        bytes
-    }
 }
 
-fn route(request: &Request<'_>, pages: &dyn Pages) -> Page {
-    let Request { method, target, .. } = *request;
+fn route(head: &Head<'_>, target: &str, pages: &dyn Pages) -> Page {
+    let method = head.method;
     // The path of `http://HOST?x` is empty, which is that of `http://HOST/`.
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let path = if path.is_empty() { "/" } else { path };
@@ -119,13 +187,13 @@ fn route(request: &Request<'_>, pages: &dyn Pages) -> Page {
         ("OPTIONS", _) if probe.is_some() => Page::text(200, ""),
         ("GET" | "HEAD", _) if let Some(probe) = probe => probe_page(probe, pages),
         ("GET" | "HEAD", "/status" | "/metrics")
-            if request.is_browser
-                && let Some(refusal) = refuse_foreign_host(request, pages) =>
+            if beachdb_etcd::is_browser(|name| head.values(name).next())
+                && let Some(refusal) = refuse_foreign_host(head, pages) =>
         {
             refusal
         }
         ("GET" | "HEAD" | "OPTIONS", _) => {
-            browser_page(request, path, pages).unwrap_or_else(|| page(path, pages))
+            browser_page(head, path, pages).unwrap_or_else(|| page(path, pages))
         }
         _ if OTHER_METHODS.contains(&method) => {
             Page::text(405, "this port only answers GET and HEAD\n")
@@ -144,22 +212,23 @@ fn probe_page(probe: Probe, pages: &dyn Pages) -> Page {
 
 /// Another site could read a page under its own name, if it let this name resolve to the node's
 /// address.
-fn refuse_foreign_host(request: &Request<'_>, pages: &dyn Pages) -> Option<Page> {
-    let name = beachdb_etcd::host_name(request.host)?;
+fn refuse_foreign_host(head: &Head<'_>, pages: &dyn Pages) -> Option<Page> {
+    let host = str::from_utf8(head.values("host").next()?).ok()?;
+    let name = beachdb_etcd::host_name(host)?;
     let why = "open this page under an IP address, localhost, or a name in --advertise or \
         --allow-hosts\n";
     (!pages.is_own_name(name)).then(|| Page::text(421, why))
 }
 
 /// The page, its files, and its events.
-fn browser_page(request: &Request<'_>, path: &str, pages: &dyn Pages) -> Option<Page> {
+fn browser_page(head: &Head<'_>, path: &str, pages: &dyn Pages) -> Option<Page> {
     let (content_type, body) = match path {
-        "/" if request.accepts_html => (files::HTML, files::INDEX),
+        "/" if head.has_member("accept", "text/html") => (files::HTML, files::INDEX),
         // The browser reconnects after this many milliseconds.
         "/events" => (EVENTS, "retry: 1000\n\n"),
         _ => files::file(path)?,
     };
-    if let Some(refusal) = refuse_foreign_host(request, pages) {
+    if let Some(refusal) = refuse_foreign_host(head, pages) {
         return Some(refusal);
     }
     Some(Page { is_for_browser: true, ..Page::of_type(content_type, body.into()) })

@@ -1,7 +1,7 @@
 use super::*;
 use crate::http_answer;
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
-use page::{Answer, answer};
+use page::{Answer, Responder, answer};
 use request::MAX_HTTP_LINE_BYTES;
 
 struct Fixed(Result<(), String>);
@@ -132,15 +132,15 @@ fn request_is_bounded_and_garbage_is_refused() {
 }
 
 /// What is answered to several requests, as status and whether the connection ends.
-fn answers(mut input: &[u8]) -> Vec<(u16, bool)> {
+fn answers(input: &[u8]) -> Vec<(u16, bool)> {
+    let mut responder = Responder::new();
+    responder.connection.input.extend_from_slice(input);
     let mut found = Vec::new();
-    while let Some(answer) = answer(input, &Fixed(Ok(()))) {
+    while !responder.connection.is_finished()
+        && let Some(answer) = responder.answer(&Fixed(Ok(())), true)
+    {
         let status = std::str::from_utf8(&answer.bytes[9..12]).unwrap().parse().unwrap();
-        found.push((status, answer.closes));
-        if answer.closes {
-            break;
-        }
-        input = &input[answer.request_len..];
+        found.push((status, responder.connection.is_last()));
     }
     found
 }
