@@ -39,7 +39,7 @@ use download::Download;
 use key_bucket::KeyBucket;
 use pinned::PinnedKeys;
 use prost::Message;
-use run::Place;
+use run::SortKey;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use tombstones::Tombstones;
@@ -176,7 +176,7 @@ fn not_saved(code: Code, why: &str) -> Status {
     Status::own(code, format!("no snapshot was saved, because {why}; {advice}"))
 }
 
-fn revision_key((revision, position): Place) -> [u8; REVISION_KEY_BYTES] {
+fn revision_key((revision, position): SortKey) -> [u8; REVISION_KEY_BYTES] {
     let mut key = [b'_'; REVISION_KEY_BYTES];
     key[..8].copy_from_slice(&revision.0.to_be_bytes());
     key[9..].copy_from_slice(&u64::from(position).to_be_bytes());

@@ -14,7 +14,7 @@
 
 use super::download::Download;
 use super::pinned::PinnedKeys;
-use super::run::{Place, Run};
+use super::run::{Run, SortKey};
 use super::spilled::SpilledRuns;
 use super::tombstones::Tombstones;
 use super::{REVISION_KEY_BYTES, revision_key};
@@ -58,13 +58,13 @@ impl<'a> KeyBucket<'a> {
         mut note_lease: impl FnMut(u64),
     ) -> Result<Self, Status> {
         let (mut run, mut spilled) = (Run::default(), Ok(SpilledRuns::new(call)));
-        let collect = async |place, item: &[u8], lease| {
+        let collect = async |sort_key, item: &[u8], lease| {
             note_lease(lease);
             if run.memory_bytes() >= max_bytes {
                 spill(call, &mut run, &mut spilled).await;
             }
             if spilled.is_ok() {
-                run.push(place, item);
+                run.push(sort_key, item);
             }
         };
         let large_pages = scan_items(&keys, collect).await?;
@@ -96,15 +96,15 @@ impl<'a> KeyBucket<'a> {
         self.write_large(file, to.as_deref_mut()).await?;
 
         let (mut records, mut last_change) = (0, SequenceNumber::ZERO);
-        let mut add = async |place: Place, item: &[u8]| {
+        let mut add = async |sort_key: SortKey, item: &[u8]| {
             match item.split_first() {
                 Some((&LARGE, page)) => {
                     let page = u64::from_be_bytes(page.try_into().expect("it is a page number"));
-                    file.link_leaf(&revision_key(place), page);
+                    file.link_leaf(&revision_key(sort_key), page);
                 }
-                _ => file.put(revision_key(place), &item[1..]),
+                _ => file.put(revision_key(sort_key), &item[1..]),
             }
-            (records, last_change) = (records + 1, place.0);
+            (records, last_change) = (records + 1, sort_key.0);
             if let Some(download) = &mut to {
                 download.send_batch(file).await;
             }
@@ -147,7 +147,7 @@ impl<'a> KeyBucket<'a> {
         };
         let write = async |position, record: KeyValue| {
             if own_pages(&record).is_some() {
-                let key = revision_key(place_of(position, &record));
+                let key = revision_key(sort_key_of(position, &record));
                 file.write_own_leaf(&key, &record.encode_to_vec());
                 download.send_batch(file).await;
             }
@@ -159,13 +159,13 @@ impl<'a> KeyBucket<'a> {
 
     async fn visit_by_scans(
         &self,
-        visit: &mut impl AsyncFnMut(Place, &[u8]),
+        visit: &mut impl AsyncFnMut(SortKey, &[u8]),
     ) -> Result<(), Status> {
-        let (mut run, mut next) = (Run::default(), Some(Place::default()));
+        let (mut run, mut next) = (Run::default(), Some(SortKey::default()));
         while let Some(start) = next.take() {
-            let select = async |place, item: &[u8], _| {
-                if place >= start && next.is_none_or(|end| place < end) {
-                    run.push(place, item);
+            let select = async |sort_key, item: &[u8], _| {
+                if sort_key >= start && next.is_none_or(|end| sort_key < end) {
+                    run.push(sort_key, item);
                     if run.memory_bytes() > self.max_bytes {
                         next = Some(run.drop_latest());
                     }
@@ -194,7 +194,7 @@ async fn spill(call: &Call, run: &mut Run, spilled: &mut Result<SpilledRuns<'_>,
 /// Visits the item and the lease of each key. Returns the pages of the large records.
 async fn scan_items(
     keys: &PinnedKeys<'_>,
-    mut visit: impl AsyncFnMut(Place, &[u8], u64),
+    mut visit: impl AsyncFnMut(SortKey, &[u8], u64),
 ) -> Result<u64, Status> {
     let (mut large_pages, mut item) = (0, Vec::new());
     keys.scan(async |position, record| {
@@ -207,13 +207,13 @@ async fn scan_items(
             item.push(SMALL);
             record.encode(&mut item).expect("a vector grows");
         }
-        visit(place_of(position, &record), &item, record.lease as u64).await;
+        visit(sort_key_of(position, &record), &item, record.lease as u64).await;
     })
     .await?;
     Ok(large_pages)
 }
 
-const fn place_of(position: u32, record: &KeyValue) -> Place {
+const fn sort_key_of(position: u32, record: &KeyValue) -> SortKey {
     (SequenceNumber(record.mod_revision as u64), position)
 }
 

@@ -1,8 +1,8 @@
 //! [`SpilledRuns`]: an external merge sort. It keeps sorted runs in a temporary file.
 //!
-//! A run is a range of blocks. A block has whole items, each with its place and its length.
+//! A run is a range of blocks. A block has whole items, each with its sort key and its length.
 
-use super::run::{Place, Run};
+use super::run::{Run, SortKey};
 use crate::Status;
 use crate::call::Call;
 use crate::scratch::{CONTENT_BYTES, Scratch};
@@ -21,12 +21,12 @@ pub(super) struct SpilledRuns<'a> {
     block: Vec<u8>,
 }
 
-/// Reads several runs in the order of their places. It holds one block of each.
+/// Reads several runs in the order of their sort keys. It holds one block of each.
 struct Merge {
     /// For each run, the rest of its block, and its further blocks.
     runs: Vec<(Bytes, Range<u64>)>,
     /// The next item of each run, with the number of the run.
-    heads: BinaryHeap<Reverse<(Place, usize, Bytes)>>,
+    heads: BinaryHeap<Reverse<(SortKey, usize, Bytes)>>,
 }
 
 impl<'a> SpilledRuns<'a> {
@@ -41,8 +41,8 @@ impl<'a> SpilledRuns<'a> {
     /// Writes a run that was sorted.
     pub async fn add(&mut self, run: &Run) -> Result<(), Status> {
         let start = self.file.end();
-        for (place, bytes) in run.sorted() {
-            self.push(place, bytes).await?;
+        for (sort_key, bytes) in run.sorted() {
+            self.push(sort_key, bytes).await?;
         }
         self.end_run(start).await
     }
@@ -54,24 +54,24 @@ impl<'a> SpilledRuns<'a> {
             let count = most.min(self.runs.len() - most + 1);
             let mut merge = Merge::new(&self.file, self.runs.drain(..count)).await?;
             let start = self.file.end();
-            while let Some((place, bytes)) = merge.next(&self.file).await? {
-                self.push(place, &bytes).await?;
+            while let Some((sort_key, bytes)) = merge.next(&self.file).await? {
+                self.push(sort_key, &bytes).await?;
             }
             self.end_run(start).await?;
         }
         Ok(self.runs.len() * CONTENT_BYTES)
     }
 
-    /// Visits all items by ascending place.
-    pub async fn visit(&self, visit: &mut impl AsyncFnMut(Place, &[u8])) -> Result<(), Status> {
+    /// Visits all items by ascending sort key.
+    pub async fn visit(&self, visit: &mut impl AsyncFnMut(SortKey, &[u8])) -> Result<(), Status> {
         let mut merge = Merge::new(&self.file, self.runs.iter().cloned()).await?;
-        while let Some((place, bytes)) = merge.next(&self.file).await? {
-            visit(place, &bytes).await;
+        while let Some((sort_key, bytes)) = merge.next(&self.file).await? {
+            visit(sort_key, &bytes).await;
         }
         Ok(())
     }
 
-    async fn push(&mut self, (revision, position): Place, bytes: &[u8]) -> Result<(), Status> {
+    async fn push(&mut self, (revision, position): SortKey, bytes: &[u8]) -> Result<(), Status> {
         if self.block.len() + ITEM_HEAD_BYTES + bytes.len() > CONTENT_BYTES {
             self.end_block().await?;
         }
@@ -110,10 +110,10 @@ impl Merge {
         Ok(merge)
     }
 
-    async fn next(&mut self, file: &Scratch<'_>) -> Result<Option<(Place, Bytes)>, Status> {
-        let Some(Reverse((place, run, bytes))) = self.heads.pop() else { return Ok(None) };
+    async fn next(&mut self, file: &Scratch<'_>) -> Result<Option<(SortKey, Bytes)>, Status> {
+        let Some(Reverse((sort_key, run, bytes))) = self.heads.pop() else { return Ok(None) };
         self.advance(file, run).await?;
-        Ok(Some((place, bytes)))
+        Ok(Some((sort_key, bytes)))
     }
 
     async fn advance(&mut self, file: &Scratch<'_>, run: usize) -> Result<(), Status> {
@@ -123,9 +123,9 @@ impl Merge {
             *block = file.read(number).await?;
         }
 
-        let place = (SequenceNumber(block.get_u64()), block.get_u32());
+        let sort_key = (SequenceNumber(block.get_u64()), block.get_u32());
         let len = block.get_u16();
-        self.heads.push(Reverse((place, run, block.split_to(len.into()))));
+        self.heads.push(Reverse((sort_key, run, block.split_to(len.into()))));
         Ok(())
     }
 }

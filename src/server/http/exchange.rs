@@ -47,13 +47,13 @@ enum State {
 
 /// The state of a connection after [`Exchange::drive`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Left {
+pub enum Progress {
     /// The socket would block. The next event continues the exchange.
-    Waits,
+    Blocked,
     /// An answer is sent, and another request may be waiting for the next turn.
-    More,
+    Runnable,
     /// The connection is over.
-    Nothing,
+    Closed,
 }
 
 impl Exchange {
@@ -97,9 +97,9 @@ impl Exchange {
     }
 
     /// Sends an event if this is a viewer, and if the previous event is sent.
-    pub fn offer(&mut self, now: Nanos, event: &Bytes) -> Left {
+    pub fn offer(&mut self, now: Nanos, event: &Bytes) -> Progress {
         if !self.is_viewer() || self.sent < self.output.len() {
-            return Left::Waits;
+            return Progress::Blocked;
         }
         self.output = event.clone();
         self.sent = 0;
@@ -114,7 +114,7 @@ impl Exchange {
 
     /// Runs until the socket would block, or until an answer is sent on a connection that stays
     /// open.
-    pub fn drive(&mut self, now: Nanos, pages: &dyn Pages, may_stream: bool) -> Left {
+    pub fn drive(&mut self, now: Nanos, pages: &dyn Pages, may_stream: bool) -> Progress {
         self.run(|this| match this.state {
             State::Reading => this.read(now, pages, may_stream),
             State::Writing => this.write(now),
@@ -124,21 +124,21 @@ impl Exchange {
     }
 
     /// Repeats a step. It returns true if an answer is sent.
-    fn run(&mut self, mut step: impl FnMut(&mut Self) -> io::Result<bool>) -> Left {
+    fn run(&mut self, mut step: impl FnMut(&mut Self) -> io::Result<bool>) -> Progress {
         while self.state != State::Over {
             match step(self) {
-                Ok(true) => return Left::More,
+                Ok(true) => return Progress::Runnable,
                 Ok(false) => {}
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Left::Waits,
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Progress::Blocked,
                 // TLS has done enough for one turn.
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => return Left::More,
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => return Progress::Runnable,
                 Err(e) => {
                     log::debug!("http: a connection failed error={:?}", e.to_string());
-                    return Left::Nothing;
+                    return Progress::Closed;
                 }
             }
         }
-        Left::Nothing
+        Progress::Closed
     }
 
     /// Sends the rest of the event. After that, it only notices the end of the connection.
@@ -213,8 +213,8 @@ mod tests {
 
         // No socket buffer holds this event.
         let large = Bytes::from(vec![0; 64 << 20]);
-        assert!(exchange.offer(Nanos(1), &large) == Left::Waits);
-        assert!(exchange.offer(Nanos(2), &Bytes::from("missed")) == Left::Waits);
+        assert!(exchange.offer(Nanos(1), &large) == Progress::Blocked);
+        assert!(exchange.offer(Nanos(2), &Bytes::from("missed")) == Progress::Blocked);
         assert_eq!(exchange.output.len(), large.len());
         assert_eq!(exchange.deadline(), Nanos(1 + VIEWER_DEADLINE));
     }

@@ -43,7 +43,7 @@ use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_HTTP_CONNECTIONS;
 use beachdb_etcd::Condition;
 use bytes::Bytes;
-use exchange::{Exchange, Left};
+use exchange::{Exchange, Progress};
 
 /// Connections accepted, and mostly answered, before peers and clients have their turn.
 const ACCEPTS_PER_TURN: usize = 16;
@@ -131,7 +131,7 @@ impl HttpPort {
     /// Sends an event to each viewer that has received the previous one.
     pub fn broadcast(&mut self, now: Nanos, event: &Bytes) {
         for slot in &mut self.connections {
-            slot.take_if(|exchange| exchange.offer(now, event) == Left::Nothing);
+            slot.take_if(|exchange| exchange.offer(now, event) == Progress::Closed);
         }
         self.count_viewers();
     }
@@ -175,7 +175,7 @@ impl HttpPort {
                     return;
                 }
             };
-            let Some(free) = self.find_place() else {
+            let Some(free) = self.find_slot() else {
                 log::debug!("http: dropped a connection limit={MAX_HTTP_CONNECTIONS}");
                 continue;
             };
@@ -207,14 +207,14 @@ impl HttpPort {
     /// Finds a slot. If only the slots for refusals are free, it closes the connection that has
     /// waited longest for its client. That client has sent no request, or has its reply and does
     /// not close.
-    fn find_place(&mut self) -> Option<usize> {
+    fn find_slot(&mut self) -> Option<usize> {
         let free = self.connections.iter().position(Option::is_none);
         if free.is_some_and(|free| free < MAX_HTTP_CONNECTIONS) {
             return free;
         }
-        let places = self.connections[..MAX_HTTP_CONNECTIONS].iter().enumerate();
+        let slots = self.connections[..MAX_HTTP_CONNECTIONS].iter().enumerate();
         let silent =
-            places.filter_map(|(at, exchange)| Some((exchange.as_ref()?.silent_since()?, at)));
+            slots.filter_map(|(at, exchange)| Some((exchange.as_ref()?.silent_since()?, at)));
         let oldest = silent.min().map(|(_, at)| at);
         if let Some(at) = oldest {
             self.connections[at] = None;
@@ -225,10 +225,10 @@ impl HttpPort {
     fn drive(&mut self, slot: usize, now: Nanos, pages: &dyn Pages) {
         let Some(exchange) = self.connections[slot].as_mut() else { return };
         match exchange.drive(now, pages, self.viewers < MAX_VIEWERS) {
-            Left::Waits => {}
-            Left::More if self.waiting.contains(&slot) => {}
-            Left::More => self.waiting.push(slot),
-            Left::Nothing => self.connections[slot] = None,
+            Progress::Blocked => {}
+            Progress::Runnable if self.waiting.contains(&slot) => {}
+            Progress::Runnable => self.waiting.push(slot),
+            Progress::Closed => self.connections[slot] = None,
         }
         self.count_viewers();
     }
