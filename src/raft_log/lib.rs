@@ -77,7 +77,7 @@ use beachdb_wal::{
 use bytes::Bytes;
 use committed::Committed;
 use shape::{Mark, Shape};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,7 +94,7 @@ const SPARE_RETRY_NS: u64 = 1_000_000_000;
 const COMMIT_RECORD_DELAY_NS: u64 = 100_000_000;
 
 /// The advice in the error about an impossible index, term, or membership.
-const NO_ROOM_ADVICE: &str = "BeachDB never writes such a record; keep the file, inspect it with wal_dump, and \
+const IMPOSSIBLE_ADVICE: &str = "BeachDB never writes such a record; keep the file, inspect it with wal_dump, and \
     restore the directory from a backup; on a member of a cluster, run beachd rejoin instead";
 
 /// What [`RaftLog::open`] found.
@@ -145,7 +145,7 @@ pub struct RaftLog {
     /// The job in the log lane. The next group waits for its completion.
     in_flight: Option<InFlight>,
     /// The maintenance jobs that have not completed.
-    housekeeping: Vec<JobId>,
+    maintenance: BTreeSet<JobId>,
     /// A baseline whose segments are not released yet, and the append that records it.
     release: Option<(LogIndex, AppendId)>,
     /// Entries up to this may be gone from the disk; shared with read jobs.
@@ -171,8 +171,14 @@ enum JobKind {
     CommitRecord,
     /// The final watermark.
     Closing,
-    /// Nothing had to be written to close.
+}
+
+/// The result of a job.
+enum Output {
+    Group(GroupDone),
+    /// Nothing had to be written to close the log.
     Closed,
+    Maintenance(MaintenanceDone),
 }
 
 impl RaftLog {
@@ -186,9 +192,8 @@ impl RaftLog {
         dir: &Path,
         segment_bytes: u64,
     ) -> Result<(Self, RaftLogRecovery), RaftLogError> {
-        let options = Options { segment_bytes, ..Options::new(LogKind::RaftLog, dir) };
-        let (replay, (writer, report)) = Replay::run(env, dir, None, |needed_from, visit| {
-            beachdb_wal::open(&env.disk, Options { needed_from, ..options.clone() }, visit)
+        let (replay, (writer, report)) = Replay::run(env, dir, None, |options, visit| {
+            beachdb_wal::open(&env.disk, Options { segment_bytes, ..options }, visit)
         })?;
         let (shape, memberships, recovery) = replay.finish(dir, &writer, report)?;
         let hard_state = recovery.hard_state;
@@ -217,7 +222,7 @@ impl RaftLog {
             truncations: VecDeque::new(),
             unfinished: VecDeque::new(),
             in_flight: None,
-            housekeeping: Vec::new(),
+            maintenance: BTreeSet::new(),
             release: None,
             released_to: Arc::new(AtomicU64::new(shape.baseline().0.0)),
             spare_retry_at: Nanos::default(),
@@ -291,16 +296,14 @@ impl RaftLog {
         }
     }
 
+    /// Takes the result of a job in the log lane. `times` are those of its submission, its start,
+    /// and its end.
     fn group_done(
         &mut self,
         flight: &InFlight,
-        done: Completion,
+        output: GroupDone,
+        times: (Nanos, Nanos, Nanos),
     ) -> Result<LogOutcome, RaftLogError> {
-        if flight.kind == JobKind::Closed {
-            return Ok(LogOutcome::Closed);
-        }
-        let times = (done.submitted_at, done.started_at, done.finished_at);
-        let output = *done.output.downcast::<GroupDone>().expect("a group job's output");
         let last = match self.writer.group_done(output) {
             Ok(last) => last,
             Err(error) if error.is_retryable() => {
@@ -357,7 +360,7 @@ impl RaftLog {
         self.release = None;
         self.released_to.store(index.0, Ordering::Release);
         if let Some(job) = self.writer.release_below(index.0.saturating_add(1)) {
-            self.submit_housekeeping(job);
+            self.submit_maintenance(job);
         }
     }
 
@@ -378,13 +381,11 @@ impl RaftLog {
             }
         }
         if std::mem::take(&mut self.closing) {
-            let job = self.writer.close();
-            let kind = if job.is_some() { JobKind::Closing } else { JobKind::Closed };
-            return Some((job, kind));
+            return Some((self.writer.close(), JobKind::Closing));
         }
         // A commit record alone does not justify a new segment or the use of the reserve.
         let rests = self.env.clock.now().since(self.synced_at) >= COMMIT_RECORD_DELAY_NS;
-        if rests && self.writer.has_room_for(COMMIT_RECORD_BYTES) {
+        if rests && self.writer.fits_in_segment(COMMIT_RECORD_BYTES) {
             self.record_commit();
             if self.writer.pending_bytes() > 0 {
                 let job = self.writer.next_group_unsynced()?;
@@ -394,14 +395,20 @@ impl RaftLog {
         None
     }
 
-    fn submit_housekeeping(&mut self, job: MaintenanceJob) {
-        let job = self.env.jobs.submit(Lane::Maintenance, Box::new(move || Box::new(job.run())));
-        self.housekeeping.push(job);
+    fn submit_job(&self, lane: Lane, work: impl FnOnce() -> Output + Send + 'static) -> JobId {
+        self.env.jobs.submit(lane, Box::new(move || Box::new(work())))
     }
 
-    fn housekeeping_done(&mut self, done: Completion) -> Result<LogOutcome, RaftLogError> {
-        let output =
-            *done.output.downcast::<MaintenanceDone>().expect("a maintenance job's output");
+    fn submit_maintenance(&mut self, job: MaintenanceJob) {
+        let job = self.submit_job(Lane::Maintenance, || Output::Maintenance(job.run()));
+        self.maintenance.insert(job);
+    }
+
+    fn maintenance_done(
+        &mut self,
+        output: MaintenanceDone,
+        now: Nanos,
+    ) -> Result<LogOutcome, RaftLogError> {
         if let Err(error) = self.writer.maintenance_done(output) {
             self.writer.check()?;
             log::warn!(
@@ -409,7 +416,7 @@ impl RaftLog {
                 self.dir,
                 error.to_string()
             );
-            self.spare_retry_at = Nanos(done.finished_at.0 + SPARE_RETRY_NS);
+            self.spare_retry_at = now.plus(SPARE_RETRY_NS);
         }
         self.start_release();
         Ok(LogOutcome::Nothing)
@@ -421,7 +428,7 @@ impl RaftLog {
             self.writer.retry_maintenance();
         }
         if let Some(job) = self.writer.maintenance() {
-            self.submit_housekeeping(job);
+            self.submit_maintenance(job);
         }
     }
 }
@@ -482,27 +489,26 @@ impl LogStore for RaftLog {
             return;
         };
         let bytes = job.as_ref().map_or(0, |job| job.bytes() as u64);
-        let job = self.env.jobs.submit(
-            Lane::Log,
-            match job {
-                Some(job) => Box::new(move || Box::new(job.run())),
-                None => Box::new(|| Box::new(())),
-            },
-        );
+        let job = self.submit_job(Lane::Log, || match job {
+            Some(job) => Output::Group(job.run()),
+            None => Output::Closed,
+        });
         self.in_flight = Some(InFlight { job, kind, bytes, last_written });
         self.keep_spares();
     }
 
     fn job_done(&mut self, done: Completion) -> Result<LogOutcome, RaftLogError> {
-        if let Some(flight) = self.in_flight.take_if(|flight| flight.job == done.id) {
-            return self.group_done(&flight, done);
+        let flight = self.in_flight.take_if(|flight| flight.job == done.id);
+        if flight.is_none() && !self.maintenance.remove(&done.id) {
+            return Ok(LogOutcome::NotMine(done));
         }
-        match self.housekeeping.iter().position(|&id| id == done.id) {
-            Some(n) => {
-                self.housekeeping.swap_remove(n);
-                self.housekeeping_done(done)
+        match *done.output.downcast().expect("the output of the log's own job") {
+            Output::Group(output) => {
+                let times = (done.submitted_at, done.started_at, done.finished_at);
+                self.group_done(&flight.expect("a group is in flight"), output, times)
             }
-            None => Ok(LogOutcome::NotMine(done)),
+            Output::Closed => Ok(LogOutcome::Closed),
+            Output::Maintenance(output) => self.maintenance_done(output, done.finished_at),
         }
     }
 
@@ -613,10 +619,10 @@ impl LogStore for RaftLog {
         self.writer.use_reserve();
     }
 
-    fn allow_spares(&mut self, room: Option<u64>) -> u64 {
+    fn allow_spares(&mut self, budget: Option<u64>) -> u64 {
         let spares = self.writer.spare_segments();
-        let Some(job) = self.writer.allow_spares(room) else { return 0 };
-        self.submit_housekeeping(job);
+        let Some(job) = self.writer.allow_spares(budget) else { return 0 };
+        self.submit_maintenance(job);
         spares as u64
     }
 
@@ -720,16 +726,17 @@ struct Replay {
 }
 
 impl Replay {
-    /// Replays the log in `dir` with `read`, which takes the first index that is needed.
+    /// Replays the log in `dir` with `read`. Its options name the first index that is needed.
     fn run<T>(
         env: &Env,
         dir: &Path,
         applied: Option<(LogIndex, Term)>,
-        read: impl Fn(u64, &mut Visit<'_>) -> Result<T, WalError>,
+        read: impl Fn(Options, &mut Visit<'_>) -> Result<T, WalError>,
     ) -> Result<(Self, T), RaftLogError> {
         let replay_from = |needed_from| {
             let mut replay = Self { dir: dir.to_path_buf(), applied, ..Self::default() };
-            match read(needed_from, &mut |record| replay.add(&record)) {
+            let options = Options { needed_from, ..Options::new(LogKind::RaftLog, dir) };
+            match read(options, &mut |record| replay.add(&record)) {
                 Ok(output) => Ok((replay, output)),
                 Err(error) => Err(replay.explain(error)),
             }
@@ -746,7 +753,7 @@ impl Replay {
     }
 
     fn add(&mut self, record: &Record<'_>) -> Result<(), WalError> {
-        self.check_room(record)?;
+        self.check_limits(record)?;
         let index = LogIndex(record.index);
         match record.kind {
             RecordKind::Data => {
@@ -804,14 +811,14 @@ impl Replay {
                 offset: record.pos.offset() + RECORD_HEADER_BYTES as u64,
                 expected: "a membership".into(),
                 found: format!("an invalid one: {error}"),
-                advice: NO_ROOM_ADVICE,
+                advice: IMPOSSIBLE_ADVICE,
             }),
         }
     }
 
     /// Refuses an index or term so large that it could overflow. A valid checksum does not prove
     /// that the value is correct.
-    fn check_room(&self, record: &Record<'_>) -> Result<(), WalError> {
+    fn check_limits(&self, record: &Record<'_>) -> Result<(), WalError> {
         let at = record.pos.offset();
         let payload = RECORD_HEADER_BYTES as u64;
         let numbers = match (record.kind, record.index) {
@@ -839,7 +846,7 @@ impl Replay {
                 offset: at + offset,
                 expected: format!("{what} of at most {MAX_STORED_INDEX}"),
                 found: found.to_string(),
-                advice: NO_ROOM_ADVICE,
+                advice: IMPOSSIBLE_ADVICE,
             }),
         }
     }

@@ -38,10 +38,8 @@ impl LogImage {
     /// # Errors
     /// Those of [`RaftLog::open`].
     pub fn read(env: &Env, dir: &Path) -> Result<Self, RaftLogError> {
-        let options = Options::new(LogKind::RaftLog, dir);
-        let (replay, contents) = Replay::run(env, dir, None, |needed_from, visit| {
-            beachdb_wal::read(&env.disk, &Options { needed_from, ..options.clone() }, visit)
-        })?;
+        let (replay, contents) =
+            Replay::run(env, dir, None, |options, visit| wal::read(&env.disk, &options, visit))?;
         Self::new(dir, replay, &contents)
     }
 
@@ -52,10 +50,9 @@ impl LogImage {
         dir: &Path,
         applied: (LogIndex, Term),
     ) -> Result<(Self, bool), RaftLogError> {
-        let options = Options::new(LogKind::RaftLog, dir);
         let (replay, (contents, was_cut)) =
-            Replay::run(env, dir, Some(applied), |needed_from, visit| {
-                read_remains(&env.disk, &Options { needed_from, ..options.clone() }, visit)
+            Replay::run(env, dir, Some(applied), |options, visit| {
+                read_remains(&env.disk, &options, visit)
             })?;
         Ok((Self::new(dir, replay, &contents)?, was_cut))
     }
@@ -138,10 +135,9 @@ impl RaftLog {
         dir: &Path,
         applied: (LogIndex, Term),
     ) -> Result<(), RaftLogError> {
-        let options = Options::new(LogKind::RaftLog, dir);
         let (replay, (mut writer, report)) =
-            Replay::run(env, dir, Some(applied), |needed_from, visit| {
-                open_remains(&env.disk, Options { needed_from, ..options.clone() }, visit)
+            Replay::run(env, dir, Some(applied), |options, visit| {
+                open_remains(&env.disk, options, visit)
             })?;
 
         // The cut may have removed the record of the baseline.

@@ -363,7 +363,7 @@ fn a_missing_first_segment_is_a_gap() {
 /// A record whose numbers are at the end of their range is reported as damage, because the next
 /// number does not fit.
 #[test]
-fn numbers_without_room_for_the_next_one_are_refused_by_name() {
+fn numbers_without_headroom_for_the_next_one_are_refused_by_name() {
     const MAX: u64 = u64::MAX;
     let baseline = |index, term| encode_baseline((LogIndex(index), Term(term))).to_vec();
     let members = encode_membership(LogIndex(MAX), &Membership::new());

@@ -23,7 +23,7 @@
 //!   `lost_end.rs` has the evidence.
 //! - Otherwise the log is clean or its last write is torn. Recovery copies D..B into a new segment
 //!   that continues at D, and then truncates the old segment at D.
-//! - If the disk has no room for the copy, recovery writes D..B again in place and syncs it. It
+//! - If the disk has no space for the copy, recovery writes D..B again in place and syncs it. It
 //!   truncates the segment at B to free space, and the new segment continues at B.
 //!
 //! In every older segment, all records before the position where the next one continues must be
@@ -704,7 +704,7 @@ impl<'a, 'v> Recovery<'a, 'v> {
     }
 
     /// Makes the records above the watermark durable in place, and replays them. This is the
-    /// fallback when the disk has no room for a copy.
+    /// fallback when the disk has no space for a copy.
     fn rewrite_tail_in_place(&mut self, tail: &mut Tail) -> Result<(), WalError> {
         let Tail::Kept { segment, end } = tail else { return Ok(()) };
 

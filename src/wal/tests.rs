@@ -267,7 +267,7 @@ fn synced_group_begins_the_next_segment_when_unsynced_ones_have_made_one_longer(
     assert_eq!(open_log(&disk).unwrap().2, (1..=21).collect::<Vec<_>>());
 }
 
-/// The disk has room for the zeros of a spare and nothing else.
+/// The disk has space for the zeros of a spare and nothing else.
 #[test]
 fn unsynced_group_that_a_full_disk_refused_is_written_to_the_spare() {
     let disk = SimDisk::new(1);
@@ -552,7 +552,7 @@ fn the_reserve_lets_a_full_node_restart_and_delete() {
     assert!(writer.sync_blocking().unwrap_err().is_retryable());
     writer.use_reserve();
     disk.set_capacity(Some(disk.used_bytes() + 8192));
-    writer.sync_blocking().expect("the reserve has room for it");
+    writer.sync_blocking().expect("the reserve has space for it");
     assert!(!names(&disk).contains(&"reserve".to_string()));
     disk.set_capacity(None);
     let job = writer.maintenance().expect("a new reserve is made");
@@ -566,7 +566,7 @@ fn the_reserve_lets_a_full_node_restart_and_delete() {
 /// disk was full.
 /// Guarantee: F1
 #[test]
-fn the_reserve_makes_room_in_the_present_segment_too() {
+fn the_reserve_makes_space_in_the_present_segment_too() {
     let disk = SimDisk::new(1);
     let options = Options { segment_bytes: 8192, ..small_options() };
     let (mut writer, ..) = open_with(&disk, &options).unwrap();
@@ -582,7 +582,7 @@ fn the_reserve_makes_room_in_the_present_segment_too() {
     writer.append(RecordKind::Data, 3, 0, &[3; 5000]);
     assert!(writer.sync_blocking().unwrap_err().is_retryable());
     writer.use_reserve();
-    writer.sync_blocking().expect("the reserve has room for it");
+    writer.sync_blocking().expect("the reserve has space for it");
     assert!(!names(&disk).contains(&"reserve".to_string()));
     // What is left of it is the log's.
     disk.set_capacity(Some(0));
@@ -595,7 +595,7 @@ fn the_reserve_makes_room_in_the_present_segment_too() {
 /// An open rewrites the last group in place if the disk has no space for a copy.
 /// Guarantee: F1
 #[test]
-fn a_disk_without_room_for_a_copy_of_the_last_group_is_opened() {
+fn a_disk_without_space_for_a_copy_of_the_last_group_is_opened() {
     let options = Options { segment_bytes: 16 << 10, ..small_options() };
     for synced in [true, false] {
         let disk = SimDisk::new(1);
@@ -628,7 +628,7 @@ fn a_disk_without_room_for_a_copy_of_the_last_group_is_opened() {
 /// An open on a full disk releases the zeros of the newest segment to make space for a new one.
 /// Guarantee: F1
 #[test]
-fn the_zeros_of_the_newest_segment_are_room_to_open_a_full_disk() {
+fn the_zeros_of_the_newest_segment_are_space_to_open_a_full_disk() {
     let options = Options { segment_bytes: 8192, ..small_options() };
     for records in [0, 1] {
         let disk = SimDisk::new(1);
@@ -921,8 +921,8 @@ fn spare_mib(disk: &SimDisk) -> u64 {
 fn large_spare_grows_with_the_segment_while_it_would_fit() {
     let disk = SimDisk::new(1);
     let (mut writer, _, mut last) = log_with_large_segment(&disk);
-    let mut grow = |room_mib: u64| {
-        assert!(writer.allow_spares(Some(room_mib << 20)).is_none());
+    let mut grow = |budget_mib: u64| {
+        assert!(writer.allow_spares(Some(budget_mib << 20)).is_none());
         last += 1;
         put_and_maintain(&mut writer, last, 1 << 20);
         spare_mib(&disk)
@@ -1031,9 +1031,9 @@ fn a_spare_that_was_given_up_is_made_again_when_the_segment_is_half_full() {
 }
 
 #[test]
-fn a_segment_has_room_for_the_group_that_closes_it() {
-    let room = 1024 - SEGMENT_HEADER_BYTES - 3 * RECORD_HEADER_BYTES;
-    for (payload, segments) in [(room, 1), (room + 8, 2)] {
+fn a_segment_has_space_for_the_group_that_closes_it() {
+    let space = 1024 - SEGMENT_HEADER_BYTES - 3 * RECORD_HEADER_BYTES;
+    for (payload, segments) in [(space, 1), (space + 8, 2)] {
         let (disk, mut writer) = new_log(1);
         writer.append(RecordKind::Data, 1, 0, &vec![1; payload]);
         writer.close_blocking().unwrap();

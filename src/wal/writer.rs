@@ -437,7 +437,7 @@ impl Writer {
     /// Whether a group of one record with this payload fits in the newest segment without making it
     /// longer.
     #[must_use]
-    pub fn has_room_for(&self, payload_bytes: usize) -> bool {
+    pub fn fits_in_segment(&self, payload_bytes: usize) -> bool {
         self.end_offset_with(RECORD_HEADER_BYTES + record_bytes(payload_bytes))
             <= self.capacity(true)
     }
@@ -666,7 +666,7 @@ impl Writer {
     }
 
     /// Lets the next group use the space of the reserve file when the disk is full. For writes that
-    /// free space (deletes); [`Writer::maintenance`] makes a new reserve when there is room.
+    /// free space (deletes); [`Writer::maintenance`] makes a new reserve when there is space.
     pub const fn use_reserve(&mut self) {
         self.use_reserve = true;
     }

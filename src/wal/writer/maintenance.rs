@@ -17,7 +17,7 @@
 //! with few writes therefore stays small.
 //!
 //! Filling a large spare at once would delay the log's syncs. A spare therefore grows in steps
-//! until the newest segment is half full, unless there is a recycled spare or room is short.
+//! until the newest segment is half full, unless there is a recycled spare or space is short.
 //! Between two steps, it can become a shorter segment. A failed step removes the spare.
 //!
 //! A released segment is recycled only while there are fewer than
@@ -82,7 +82,7 @@ pub(super) struct Spares {
     /// The spares were shed, and no segment was begun since.
     shed: bool,
     /// The space that new spares may take. `None` if space is short and no spares are allowed.
-    room: Option<u64>,
+    budget: Option<u64>,
     /// A fill failed: wait for [`Writer::retry_maintenance`] or a release.
     backing_off: bool,
     /// The files of segments with a lower id are not used again.
@@ -100,7 +100,7 @@ impl Spares {
             rotating: false,
             has_reserve,
             shed: false,
-            room: Some(u64::MAX),
+            budget: Some(u64::MAX),
             backing_off: false,
             retired_below: 0,
         }
@@ -126,7 +126,7 @@ impl Spares {
 
 /// Unsynced groups are written back in pieces of this size.
 const WRITE_BACK_BYTES: u64 = 512 << 10;
-/// An unsynced segment is synced in the background when only this much room is left in it.
+/// An unsynced segment is synced in the background when only this much space is left in it.
 const SYNC_AHEAD_BYTES: u64 = 2 << 20;
 
 /// Writes unsynced groups to the disk before their segment is full, so that the sync of the full
@@ -385,8 +385,8 @@ impl Writer {
 
         let due_bytes = (bytes.saturating_mul(written_bytes) / half_bytes).max(1);
         let end = due_bytes.next_multiple_of(FILL_STEP_BYTES).min(bytes);
-        let room = spares.room.filter(|room| start < end && *room >= bytes - start)?;
-        spares.room = Some(room - (end - start));
+        let budget = spares.budget.filter(|budget| start < end && *budget >= bytes - start)?;
+        spares.budget = Some(budget - (end - start));
         let path = match spares.ready.pop() {
             Some(spare) => spare.path,
             None => self.options.dir.join(spare_name(&mut spares.next_number)),
@@ -407,9 +407,9 @@ impl Writer {
 
     /// Sets the space that new spares may take. `None` means that space is short. Existing spares
     /// are then removed, as by [`Writer::shed_spares`], and released segments are not recycled.
-    pub fn allow_spares(&mut self, room: Option<u64>) -> Option<MaintenanceJob> {
-        self.spares.room = room;
-        if room.is_some() { None } else { self.shed_spares() }
+    pub fn allow_spares(&mut self, budget: Option<u64>) -> Option<MaintenanceJob> {
+        self.spares.budget = budget;
+        if budget.is_some() { None } else { self.shed_spares() }
     }
 
     /// Lets [`Writer::maintenance`] try again after a full disk. Call it now and then, not every
@@ -431,7 +431,7 @@ impl Writer {
         while self.segments.len() > 1 && self.segments[0].max_data.is_none_or(|max| max < index) {
             let Some(segment) = self.segments.pop_front() else { break };
             let recycle = self.options.preallocate
-                && self.spares.room.is_some()
+                && self.spares.budget.is_some()
                 && segment.id >= self.spares.retired_below
                 && recycled < self.options.max_spares
                 && full_size.contains(&segment.file_bytes);
