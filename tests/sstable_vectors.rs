@@ -10,8 +10,8 @@ use beachdb_base::hash::key_hash;
 use beachdb_base::internal_key::{ValueKind, pack_trailer};
 use beachdb_env::os::OsDisk;
 use beachdb_env::{Disk, OpenMode};
-use beachdb_sstable::filter::{self, FILTER_BLOOM};
-use beachdb_sstable::{BloomPolicy, BuildOptions, Compression, FilterPolicy, Table, TableBuilder};
+use beachdb_sstable::filter;
+use beachdb_sstable::{BloomFilter, BuildOptions, Compression, Table, TableBuilder};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ fn unhex_rows(rows: &Value) -> Vec<u8> {
 
 fn bloom_of(keys: &[&[u8]], bits_per_key: u32) -> Value {
     let hashes: Vec<u64> = keys.iter().map(|key| key_hash(key)).collect();
-    let payload = BloomPolicy::new(bits_per_key).build(&hashes);
+    let payload = filter::build(bits_per_key, &hashes);
     let keys: Vec<Value> = keys
         .iter()
         .zip(&hashes)
@@ -72,7 +72,7 @@ fn filters_have_the_bits_of_the_vectors() {
     assert_eq!(made, stored);
     for case in stored["filters"].as_array().unwrap() {
         let payload = unhex(case["payload_hex"].as_str().unwrap());
-        let filter = filter::open(FILTER_BLOOM, payload.into(), 0).unwrap().unwrap().unwrap();
+        let filter = BloomFilter::open(payload.into(), 0).unwrap();
         for key in case["keys"].as_array().unwrap() {
             let hash = u64::from_str_radix(key["hash"].as_str().unwrap(), 16).unwrap();
             assert!(filter.may_contain(&filter::Probe::new(hash)), "{key}");

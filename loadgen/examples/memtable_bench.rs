@@ -4,7 +4,7 @@
 
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::ValueKind;
-use beachdb_engine::memtable::{Lookup, MemIter, Memtable};
+use beachdb_engine::memtable::{MemIter, Memtable};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -60,12 +60,12 @@ fn main() {
         let at = Instant::now();
         for i in 0..n {
             let key = &keys[(mix(i as u64) % n as u64) as usize];
-            assert!(matches!(table.get(key, SequenceNumber::MAX), Lookup::Found(..)));
+            assert!(table.newest(key, SequenceNumber::MAX).is_some());
         }
         let hit = rate(n, at);
         let at = Instant::now();
         for key in &misses {
-            black_box(table.get(key, SequenceNumber::MAX));
+            black_box(table.newest(key, SequenceNumber::MAX));
         }
         let miss = rate(n, at);
         let at = Instant::now();

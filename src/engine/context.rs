@@ -15,9 +15,9 @@ use crate::space::owned_keys::OwnedKeys;
 use crate::space::table_dir::TableDir;
 use crate::space::unused_files::UnusedFiles;
 use crate::stats::Counters;
-use crate::{EngineError, EngineOptions};
+use crate::{Compression, EngineError, EngineOptions};
 use beachdb_base::SequenceNumber;
-use beachdb_env::{Clock, Env, JobId};
+use beachdb_env::{Clock, Env};
 use std::sync::Arc;
 
 /// The data of an engine, and its access to the disk.
@@ -94,27 +94,31 @@ impl Context {
 
     /// The format for a job with this horizon. No watch can ask for a change up to the horizon.
     pub fn table_format(&self, horizon: SequenceNumber) -> TableFormat {
-        TableFormat::new(&self.options, self.writes_dense.then(|| horizon.next()))
-            .with_sections(self.writes_sections)
-            .with_lz4(self.writes_dense && self.compresses_dense)
+        let mut format = TableFormat::new(&self.options, self.writes_dense.then(|| horizon.next()));
+        format.has_sections = self.writes_sections;
+        if self.writes_dense && self.compresses_dense {
+            format.options.compression = Compression::Lz4;
+        }
+        format
     }
 
     /// Completes `edit` with the range deletes to forget, and submits it. Fails if it contradicts
     /// the state.
-    pub fn write_edit(&mut self, mut edit: VersionEdit) -> Result<JobId, String> {
+    pub fn write_edit(&mut self, mut edit: VersionEdit) -> Result<(), String> {
         let durable = self.versions.durable();
         let horizon = self.history.horizon(edit.last_seq.unwrap_or(durable.last_seq), durable);
         self.range_deletes.settle(&mut edit, &self.versions, &self.history);
 
         self.versions.prepare(edit)?;
         self.range_deletes.keep_above(self.history.floor().map(|_| horizon));
-        Ok(self.versions.write(&self.jobs, self.options.manifest_rotate_bytes))
+        self.versions.write(&self.jobs, self.options.manifest_rotate_bytes);
+        Ok(())
     }
 
     /// Submits the edit again that a full disk has stopped.
-    pub fn retry_edit(&mut self) -> JobId {
+    pub fn retry_edit(&mut self) {
         self.versions.renumber();
-        self.versions.write(&self.jobs, self.options.manifest_rotate_bytes)
+        self.versions.write(&self.jobs, self.options.manifest_rotate_bytes);
     }
 
     /// Takes the result of an edit. If it is durable, new reads use the `added` sstables.

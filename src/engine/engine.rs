@@ -14,7 +14,7 @@
 use crate::compaction::Compaction;
 use crate::context::Context;
 use crate::flush::Flush;
-use crate::jobs::Output;
+use crate::jobs::{Output, Written};
 use crate::manifest::recovery;
 use crate::read::walk::Walk;
 use crate::read::{Reads, read_internal_rows};
@@ -223,16 +223,12 @@ impl Engine {
     /// Whether the engine can accept more writes.
     #[must_use]
     pub fn write_room(&self) -> WriteRoom {
-        self.room_at(self.pressure())
+        if self.is_stalled_at(self.pressure()) { WriteRoom::Stalled } else { WriteRoom::Ok }
     }
 
-    /// The same at a [pressure](Engine::pressure) that the caller has already measured.
-    pub(crate) fn room_at(&self, pressure: Pressure) -> WriteRoom {
-        if self.memtables_are_full() || pressure.is_full() {
-            WriteRoom::Stalled
-        } else {
-            WriteRoom::Ok
-        }
+    /// Whether writes must wait, at a [pressure](Engine::pressure) that the caller has measured.
+    pub(crate) fn is_stalled_at(&self, pressure: Pressure) -> bool {
+        self.cx.memtables.are_full() || pressure.is_full()
     }
 
     /// Whether [`MAX_FROZEN_MEMTABLES`] memtables wait for their flush and the active one is full.
@@ -356,7 +352,7 @@ impl Engine {
         UsageJob::new(&self.cx, from, end)
     }
 
-    /// Creates a walk over the keys in `start..end` at `seq`, which must be pinned. Aim the walk
+    /// Creates a walk over the keys in `start..end` at `seq`, which must be pinned. Prepare a seek
     /// before using it.
     pub fn walk(&self, start: &[u8], end: Option<&[u8]>, seq: SequenceNumber) -> Walk {
         Walk::new(&self.cx, start, end, seq, self.reads.garbage.sink(&self.cx))
@@ -578,15 +574,10 @@ impl Engine {
         self.freeze();
         self.compaction.picker.request(&self.cx, start, end);
 
-        // The caller may have just made room, or raised the history floor.
+        // The caller may have just freed space, or raised the history floor.
         if !self.is_installing() && !self.compaction.holds_manifest() {
             self.compaction.retry(&mut self.cx);
         }
-    }
-
-    /// Cancels the running compaction. It ends soon and leaves no files.
-    pub(crate) fn cancel_compaction(&mut self) {
-        self.compaction.cancel();
     }
 
     /// Whether a job of a compaction is under way.
@@ -726,45 +717,61 @@ impl Engine {
 
     /// Passes the result of a job to the part that waits for it.
     fn route(&mut self, completion: Completion) -> Result<JobOutcome, EngineError> {
-        let output = match completion.output.downcast::<Output>() {
+        let Completion { started_at, finished_at: now, .. } = completion;
+        let output = match self.cx.jobs.output_of(completion) {
             Ok(output) => output,
-            Err(output) => return Ok(JobOutcome::NotMine(Completion { output, ..completion })),
+            Err(completion) => return Ok(JobOutcome::NotMine(completion)),
         };
         if self.flush.has_failed() {
             return Ok(JobOutcome::Nothing);
         }
 
-        let Completion { id, started_at, finished_at: now, .. } = completion;
-        let cx = &mut self.cx;
+        let (cx, ns) = (&mut self.cx, now.since(started_at));
         let mut outcome = JobOutcome::Nothing;
-        if self.flush.awaits(id, &output) {
-            outcome = self.flush.job_done(cx, *output, now.since(started_at), now)?;
-            if self.flush.is_idle() {
-                self.compaction.picker.version_changed(cx);
+        match output {
+            Output::Built(result) => self.flush.built(cx, result, ns, now)?,
+            Output::Compacted(result) => self.compaction.compacted(cx, result, ns, now)?,
+            Output::Measured(result) => self.compaction.measured(cx, result, now)?,
+            Output::Staged(result) => outcome = self.incoming.staged(result)?,
+            Output::Written(done) => outcome = self.manifest_written(done, now)?,
+            Output::Sampled(tables) => {
+                self.compaction.picker.census.add_samples(tables, now);
+                self.compaction.picker.look_again();
             }
-        } else if self.compaction.awaits(id, &output) {
-            let is_installed = self.compaction.job_done(cx, *output, now.since(started_at), now)?;
-            if is_installed && self.flush.retry_at().is_none() {
-                cx.read_only = None;
-            }
-        } else if self.incoming.awaits(id, &output) {
-            outcome = self.incoming.job_done(cx, *output)?;
-            if matches!(outcome, JobOutcome::SnapshotInstalled { .. }) {
-                // The sstables of unfinished work must never be added to the new state.
-                self.flush.discard(cx);
-                self.compaction.discard(cx);
-            }
-        } else if let Output::Sampled(tables) = *output {
-            self.compaction.picker.census.job_done(tables, now);
-            self.compaction.picker.look_again();
-        } else if !matches!(*output, Output::Released) {
-            return Ok(JobOutcome::NotMine(Completion { output, ..completion }));
+            Output::Released => {}
         }
 
         // The job may have returned the manifest, and may have retired sstables.
         self.submit_edits();
         self.cx.unused.sweep(&self.cx.dir, &self.cx.versions, &self.cx.jobs);
         self.cx.debug_check();
+        Ok(outcome)
+    }
+
+    /// Passes the result of a write to the one part that has had the manifest.
+    fn manifest_written(&mut self, done: Written, now: Nanos) -> Result<JobOutcome, EngineError> {
+        let cx = &mut self.cx;
+        if self.flush.is_installing() {
+            let outcome = self.flush.written(cx, done, now)?;
+            if self.flush.is_idle() {
+                self.compaction.picker.version_changed(cx);
+            }
+            return Ok(outcome);
+        }
+        if self.compaction.is_installing() {
+            let is_durable = self.compaction.written(cx, done, now)?;
+            if is_durable && self.flush.retry_at().is_none() {
+                cx.read_only = None;
+            }
+            return Ok(JobOutcome::Nothing);
+        }
+
+        let outcome = self.incoming.written(cx, done)?;
+        if matches!(outcome, JobOutcome::SnapshotInstalled { .. }) {
+            // The sstables of unfinished work must never be added to the new state.
+            self.flush.discard(cx);
+            self.compaction.discard(cx);
+        }
         Ok(outcome)
     }
 

@@ -4,13 +4,13 @@
 //! the failure yet. The system reports a failed sync of a directory only once, so the next sync may
 //! succeed although data was lost.
 
-use crate::compaction::{Compacted, Fault, Survey};
+use crate::compaction::{Compacted, Fault, Measurement};
 use crate::error::EngineError;
 use crate::flush::Built;
 use crate::manifest::Manifest;
 use crate::space::census::TableSamples;
 use crate::transfer::snapshot::{InstallFault, Staged};
-use beachdb_env::{Env, JobId, JobOutput, Lane};
+use beachdb_env::{Completion, Env, JobOutput, Lane};
 use beachdb_wal::WalError;
 use std::sync::{Arc, OnceLock};
 
@@ -19,7 +19,7 @@ pub(crate) enum Output {
     Built(Result<Built, EngineError>),
     Written(Written),
     Compacted(Result<Compacted, Fault>),
-    Surveyed(Result<Survey, Fault>),
+    Measured(Result<Measurement, Fault>),
     Sampled(Vec<(u64, TableSamples)>),
     Staged(Result<Box<Staged>, InstallFault>),
     /// Unused memory or files were released.
@@ -45,6 +45,12 @@ impl Output {
     }
 }
 
+/// The result of a job, with the state that identifies its engine.
+struct Finished {
+    first_failure: Arc<OnceLock<String>>,
+    output: Output,
+}
+
 /// The engine's access to the lanes.
 pub(crate) struct Jobs {
     lanes: Arc<dyn beachdb_env::Jobs>,
@@ -56,16 +62,26 @@ impl Jobs {
         Self { lanes: Arc::clone(&env.jobs), first_failure: Arc::default() }
     }
 
-    pub fn submit(&self, lane: Lane, work: impl FnOnce() -> Output + Send + 'static) -> JobId {
+    pub fn submit(&self, lane: Lane, work: impl FnOnce() -> Output + Send + 'static) {
         let first_failure = Arc::clone(&self.first_failure);
         let work = move || {
             let output = work();
             if let Some(error) = output.final_error() {
                 first_failure.get_or_init(|| error.to_string());
             }
-            Box::new(output) as JobOutput
+            Box::new(Finished { first_failure, output }) as JobOutput
         };
-        self.lanes.submit(lane, Box::new(work))
+        self.lanes.submit(lane, Box::new(work));
+    }
+
+    /// Returns the result of an engine's job, or the completion of any other job.
+    pub fn output_of(&self, completion: Completion) -> Result<Output, Completion> {
+        match completion.output.downcast::<Finished>() {
+            Ok(done) if Arc::ptr_eq(&done.first_failure, &self.first_failure) => Ok(done.output),
+            // An earlier engine on the same lanes has left this result, which must not count.
+            Ok(_) => Ok(Output::Released),
+            Err(output) => Err(Completion { output, ..completion }),
+        }
     }
 
     /// Frees memory or files in the background, because this can take milliseconds.
@@ -81,7 +97,7 @@ impl Jobs {
         &self,
         mut manifest: Box<Manifest>,
         write: impl FnOnce(&mut Manifest) -> Result<(), EngineError> + Send + 'static,
-    ) -> JobId {
+    ) {
         let first_failure = Arc::clone(&self.first_failure);
         self.submit(Lane::Manifest, move || {
             let result = match first_failure.get() {
@@ -89,6 +105,6 @@ impl Jobs {
                 None => write(&mut manifest).and_then(|()| manifest.preallocate()),
             };
             Output::Written(Written { manifest, result })
-        })
+        });
     }
 }

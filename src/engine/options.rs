@@ -6,9 +6,7 @@ use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN
 use beachdb_env::File;
 use beachdb_sstable::builder::BLOCK_BYTES_RANGE;
 use beachdb_sstable::filter::MAX_BITS_PER_KEY;
-use beachdb_sstable::{
-    BloomPolicy, BuildOptions, Compression, FilterPolicy, NoFilter, TableBuilder,
-};
+use beachdb_sstable::{BuildOptions, Compression, TableBuilder};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -68,38 +66,23 @@ impl EngineOptions {
 /// How a job builds its sstables.
 #[derive(Debug)]
 pub(crate) struct TableFormat {
-    options: BuildOptions,
+    pub options: BuildOptions,
     /// For dense sstables: the first number that their sequence indexes cover.
     indexed_from: Option<SequenceNumber>,
     /// Whether a dense sstable separates its superseded versions.
-    has_sections: bool,
+    pub has_sections: bool,
 }
 
 impl TableFormat {
     pub fn new(options: &EngineOptions, indexed_from: Option<SequenceNumber>) -> Self {
-        let filter: Arc<dyn FilterPolicy> = match options.bits_per_key {
-            0 => Arc::new(NoFilter),
-            bits => Arc::new(BloomPolicy::new(bits.min(MAX_BITS_PER_KEY))),
-        };
         let (least, most) = BLOCK_BYTES_RANGE.into_inner();
         let options = BuildOptions {
             block_bytes: options.block_bytes.clamp(least, most),
-            filter,
+            bits_per_key: options.bits_per_key.min(MAX_BITS_PER_KEY),
             compression: options.compression,
             restart_interval: RESTART_INTERVAL,
         };
         Self { options, indexed_from, has_sections: false }
-    }
-
-    pub fn with_sections(self, has_sections: bool) -> Self {
-        Self { has_sections, ..self }
-    }
-
-    pub const fn with_lz4(mut self, is_forced: bool) -> Self {
-        if is_forced {
-            self.options.compression = Compression::Lz4;
-        }
-        self
     }
 
     pub fn builder(&self, file: Arc<dyn File>) -> TableBuilder {

@@ -84,10 +84,10 @@ struct Current {
 }
 
 /// The result of one verification step on an sstable.
-enum Turn {
+enum StepResult {
     Checked,
     /// The sstable needs more steps.
-    GoesOn,
+    Unfinished,
     /// Compaction has replaced the sstable.
     Replaced,
 }
@@ -108,19 +108,15 @@ impl Scrub {
         Self::new(Arc::clone(&cx.dir.disk), cx.dir.path.clone(), wanted, log)
     }
 
-    /// The verification of a directory that is not in use.
+    /// The verification of the manifest and the sstables in a directory that is not in use.
     ///
     /// # Errors
     /// The manifest cannot be read, so it is not known which sstables count.
-    pub fn of_dir(
-        disk: Arc<dyn Disk>,
-        dir: PathBuf,
-        log: Option<(LogKind, PathBuf)>,
-    ) -> Result<Self, EngineError> {
+    pub fn of_dir(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, EngineError> {
         let state = recovery::read_state(&*disk, &dir)?;
         let sstables = state.tables.into_values().map(Arc::unwrap_or_clone);
         let wanted = sstables.map(|meta| PendingSstable { meta, hold: None });
-        Ok(Self::new(disk, dir, wanted, log))
+        Ok(Self::new(disk, dir, wanted, None))
     }
 
     fn new(
@@ -185,9 +181,9 @@ impl Scrub {
         }
         if let Some(wanted) = self.sstables.pop_front() {
             match self.check_sstable(&wanted, max_bytes) {
-                Ok(Turn::GoesOn) => self.sstables.push_front(wanted),
-                Ok(Turn::Checked) => self.report.tables += 1,
-                Ok(Turn::Replaced) => {
+                Ok(StepResult::Unfinished) => self.sstables.push_front(wanted),
+                Ok(StepResult::Checked) => self.report.tables += 1,
+                Ok(StepResult::Replaced) => {
                     self.report.replaced += 1;
                     self.report.total_bytes -= wanted.meta.bytes;
                 }
@@ -238,12 +234,12 @@ impl Scrub {
         &mut self,
         wanted: &PendingSstable,
         max_bytes: u64,
-    ) -> Result<Turn, EngineError> {
+    ) -> Result<StepResult, EngineError> {
         let current = match self.current.take() {
             Some(current) => current,
             None => match self.open(wanted)? {
                 Some(current) => current,
-                None => return Ok(Turn::Replaced),
+                None => return Ok(StepResult::Replaced),
             },
         };
         let Current { sstable, mut verification, hold } = current;
@@ -252,10 +248,10 @@ impl Scrub {
         let after = if done { sstable.footer().data_end() } else { verification.offset() };
         self.report.bytes += after.saturating_sub(before);
         if done {
-            return Ok(Turn::Checked);
+            return Ok(StepResult::Checked);
         }
         self.current = Some(Current { sstable, verification, hold });
-        Ok(Turn::GoesOn)
+        Ok(StepResult::Unfinished)
     }
 
     /// Opens an sstable for verification. Returns `None` if its file was or is being removed.

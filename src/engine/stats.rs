@@ -64,7 +64,7 @@ pub struct StallStats {
 }
 
 /// A flush or a compaction that was installed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
 pub struct Work {
     /// Why it was compacted; `None` for a flush.
     pub reason: Option<Reason>,
@@ -133,21 +133,8 @@ impl Counters {
         self.flushes += 1;
         self.flushed_bytes += sstable.bytes;
         self.levels[0].written_bytes += sstable.bytes;
-        self.remember(Work {
-            reason: None,
-            moved: false,
-            dropped: false,
-            level: 0,
-            output: 0,
-            inputs: 0,
-            outputs: 1,
-            read_bytes: 0,
-            written_bytes: sstable.bytes,
-            moved_bytes: 0,
-            versions_dropped: 0,
-            tombstones_dropped: 0,
-            ms: self.last_flush_ns / 1_000_000,
-        });
+        let ms = self.last_flush_ns / 1_000_000;
+        self.remember(Work { outputs: 1, written_bytes: sstable.bytes, ms, ..Work::default() });
     }
 
     fn remember(&mut self, work: Work) {

@@ -25,7 +25,7 @@
 use super::block::BlockWriter;
 use super::dense::DenseProperties;
 use super::error::TableError;
-use super::filter::{BloomPolicy, FILTER_NONE, FilterPolicy};
+use super::filter::{self, DEFAULT_BITS_PER_KEY, FILTER_BLOOM, FILTER_NONE};
 use super::format::{
     self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, COMPRESSION_NONE, Compression, Footer,
     Properties,
@@ -60,8 +60,8 @@ pub struct BuildOptions {
     /// Entries between restart points, 1 or more. A restart point stores its key in full; other
     /// entries omit the prefix that they share with the previous key.
     pub restart_interval: usize,
-    /// The filter.
-    pub filter: Arc<dyn FilterPolicy>,
+    /// Bits per key of the bloom filter, at most [`filter::MAX_BITS_PER_KEY`]; 0 = no filter.
+    pub bits_per_key: u32,
     /// How data blocks are stored.
     pub compression: Compression,
 }
@@ -71,7 +71,7 @@ impl Default for BuildOptions {
         Self {
             block_bytes: DEFAULT_BLOCK_BYTES,
             restart_interval: DEFAULT_RESTART_INTERVAL,
-            filter: Arc::new(BloomPolicy::default()),
+            bits_per_key: DEFAULT_BITS_PER_KEY,
             compression: Compression::None,
         }
     }
@@ -229,7 +229,7 @@ impl TableBuilder {
             self.properties.user_keys += 1;
         }
 
-        // 2. Make room for the value, or for a reference to it.
+        // 2. End the open block unless the value, or a reference to it, fits.
         let header = header_len(trailer, value);
         let is_separated = match &self.dense {
             Some(dense) => kind != ValueKind::Delete && dense.values.takes(value.len() - header),
@@ -237,7 +237,7 @@ impl TableBuilder {
         };
         let referred_len = if is_separated { value.len() } else { 0 };
         let stored_len = if is_separated { header + MAX_REFERENCE_BYTES } else { value.len() };
-        self.make_room(section, user_key, stored_len, referred_len)?;
+        self.end_full_block(section, user_key, stored_len, referred_len)?;
 
         // 3. In a dense sstable, index the sequence number, and replace a large value by a
         //    reference into a value block. A value block belongs to only one section.
@@ -332,7 +332,7 @@ impl TableBuilder {
     }
 
     /// Ends the open data block unless the next entry fits, and writes a full chunk.
-    fn make_room(
+    fn end_full_block(
         &mut self,
         section: Section,
         user_key: &[u8],
@@ -340,7 +340,7 @@ impl TableBuilder {
         referred_len: usize,
     ) -> Result<(), TableError> {
         let writer = if section == Section::Past { &mut self.past } else { &mut self.present };
-        let has_ended = writer.make_room(user_key, stored_len, referred_len);
+        let has_ended = writer.end_full_block(user_key, stored_len, referred_len);
         if has_ended && writer.buffered_bytes() >= WRITE_CHUNK_BYTES {
             self.append_data_blocks(section);
         }
@@ -452,13 +452,12 @@ impl TableBuilder {
 
         // 3. Append the filter and the index. Both can be built only after the last key.
         debug_assert_eq!(self.key_hashes.len() as u64, self.properties.user_keys);
-        let filter_payload = self.options.filter.build(&self.key_hashes);
-        self.key_hashes = Vec::new();
-        let filter_id = self.options.filter.id();
-        let filter = if filter_id == FILTER_NONE {
-            BlockHandle::default()
-        } else {
-            self.append_block(BlockType::Filter, &filter_payload)
+        let (filter_id, filter) = match self.options.bits_per_key {
+            0 => (FILTER_NONE, BlockHandle::default()),
+            bits => {
+                let payload = filter::build(bits, &std::mem::take(&mut self.key_hashes));
+                (FILTER_BLOOM, self.append_block(BlockType::Filter, &payload))
+            }
         };
         let index = self.append_index();
 

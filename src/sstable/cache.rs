@@ -91,7 +91,7 @@ pub struct CacheStats {
     pub misses: u64,
     /// Blocks put in.
     pub inserted: u64,
-    /// Blocks that were evicted to make room.
+    /// Blocks that were evicted for others.
     pub evicted: u64,
 }
 
@@ -155,7 +155,7 @@ impl BlockCache {
 
     /// Whether about so many bytes are free. One shard stands for all, because blocks are spread
     /// evenly.
-    pub fn has_room_for(&self, bytes: u64) -> bool {
+    pub fn has_free_bytes(&self, bytes: u64) -> bool {
         let shard = lock(&self.shards[0]);
         let free = shard.capacity.saturating_sub(shard.small_bytes + shard.main_bytes);
         free as u64 >= bytes / self.shards.len() as u64
@@ -168,7 +168,7 @@ impl BlockCache {
             // Read under the lock, so that the last of several concurrent callers sees all charges.
             let left = self.capacity().saturating_sub(self.charged());
             shard.capacity = (left / self.shards.len() as u64) as usize;
-            shard.make_room(0);
+            shard.evict_for(0);
         }
     }
 
@@ -233,8 +233,8 @@ impl BlockCache {
         let hash = hash(number, offset);
         let weight = Frames::bytes_for(block.payload_bytes()) + ENTRY_OVERHEAD;
         let is_wanted = |shard: &Shard| {
-            let room = if may_evict { 0 } else { shard.small_bytes + shard.main_bytes };
-            room + weight <= shard.capacity && shard.find(hash, number, offset).is_none()
+            let kept = if may_evict { 0 } else { shard.small_bytes + shard.main_bytes };
+            kept + weight <= shard.capacity && shard.find(hash, number, offset).is_none()
         };
         let shard = self.shard(hash);
         {
@@ -250,7 +250,7 @@ impl BlockCache {
             return;
         }
         let in_main = fetch != Fetch::Scan && shard.was_here(hash);
-        shard.make_room(weight);
+        shard.evict_for(weight);
         let is_scan = fetch == Fetch::Scan;
         shard.push(hash, Slot { number, offset, block, weight, uses: 0, in_main, is_scan });
     }
@@ -432,8 +432,8 @@ impl Shard {
     /// Whether to admit a block of `weight` from a point read. A rejected block becomes a ghost, so
     /// it is admitted if it is read again soon.
     fn lets_in(&mut self, hash: u64, weight: usize) -> bool {
-        let has_room = self.small_bytes + self.main_bytes + weight <= self.capacity;
-        if has_room || self.unused < UNUSED_MIN || self.is_known(hash) {
+        let fits = self.small_bytes + self.main_bytes + weight <= self.capacity;
+        if fits || self.unused < UNUSED_MIN || self.is_known(hash) {
             return true;
         }
         self.kept_out = (self.kept_out + 1) % LET_IN_ONE_OF;
@@ -484,7 +484,7 @@ impl Shard {
     }
 
     /// Evicts until `more` bytes fit.
-    fn make_room(&mut self, more: usize) {
+    fn evict_for(&mut self, more: usize) {
         while self.small_bytes + self.main_bytes + more > self.capacity {
             if self.small_bytes * 10 > self.capacity || self.main.is_empty() {
                 let Some(id) = self.small.pop_front() else { return };

@@ -10,8 +10,8 @@
 //!
 //! | id | filter |
 //! |---|---|
-//! | 0 | [`NoFilter`]: none, every key may be there |
-//! | 1 | [`BloomPolicy`]: crate `bloomfilter` 3 with [`BLOOM_SEED`] |
+//! | 0 | none: every key may be there |
+//! | 1 | [`BloomFilter`]: crate `bloomfilter` 3 with [`BLOOM_SEED`] |
 //!
 //! `proto-spec/sstable.md`, *Filter block*, specifies the layout and the probes. The crate accepts
 //! any `Hash`, but a slice also hashes its native-endian length, which is not portable.
@@ -31,9 +31,9 @@ use bytes::Bytes;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// The id of [`NoFilter`].
+/// The filter id of an sstable without a filter.
 pub(crate) const FILTER_NONE: u8 = 0;
-/// The id of [`BloomPolicy`].
+/// The id of [`BloomFilter`].
 pub const FILTER_BLOOM: u8 = 1;
 /// The seed of every bloom filter, two SipHash keys. The halves must differ: equal ones make
 /// `h0 = h1` and quadruple the false positives (measured, 0.82 % to 3.3 %).
@@ -46,15 +46,6 @@ pub(crate) const MAX_PROBES: u32 = 30;
 pub const MAX_BITS_PER_KEY: u32 = 64;
 /// Default bits per key: under 1 % false positives with 7 probes.
 pub(crate) const DEFAULT_BITS_PER_KEY: u32 = 10;
-
-/// How filters are built. One value serves many sstables.
-pub trait FilterPolicy: Send + Sync + fmt::Debug {
-    /// The id that goes into the footer.
-    fn id(&self) -> u8;
-    /// The payload of the filter block for the hashes of all distinct user keys; empty for id 0
-    /// only.
-    fn build(&self, hashes: &[u64]) -> Vec<u8>;
-}
 
 /// The hashes of a key, computed once per lookup. It also counts the filters' results, so that the
 /// caller updates its statistics only once per lookup.
@@ -94,16 +85,6 @@ impl Probe {
     }
 }
 
-/// An opened filter.
-pub trait FilterReader: Send + Sync + fmt::Debug {
-    /// Returns `false` if the key was certainly not added, and `true` if it may have been.
-    fn may_contain(&self, key: &Probe) -> bool;
-    /// Bytes in memory.
-    fn memory_bytes(&self) -> usize;
-    /// Describes the filter for dumps and statistics.
-    fn summary(&self) -> FilterSummary;
-}
-
 /// The parameters and statistics of a filter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FilterSummary {
@@ -119,23 +100,6 @@ pub struct FilterSummary {
     pub bits_set: u64,
 }
 
-/// Opens the filter with `id` from the payload of its block, which begins at `offset` in the file.
-/// `None` when the id is not known.
-pub fn open(
-    id: u8,
-    payload: Bytes,
-    offset: u64,
-) -> Option<Result<Option<Box<dyn FilterReader>>, Fault>> {
-    match id {
-        FILTER_NONE => Some(Ok(None)),
-        FILTER_BLOOM => match BloomReader::open(payload, offset) {
-            Ok(reader) => Some(Ok(Some(Box::new(reader)))),
-            Err(fault) => Some(Err(fault)),
-        },
-        _ => None,
-    }
-}
-
 /// The name of a filter id.
 #[must_use]
 pub const fn name(id: u8) -> &'static str {
@@ -146,75 +110,38 @@ pub const fn name(id: u8) -> &'static str {
     }
 }
 
-/// No filter: every lookup reads a block.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct NoFilter;
-
-impl FilterPolicy for NoFilter {
-    fn id(&self) -> u8 {
-        FILTER_NONE
-    }
-    fn build(&self, _hashes: &[u64]) -> Vec<u8> {
-        Vec::new()
-    }
+/// The number of probes with the fewest false positives: bits per key × ln 2, rounded. Integer
+/// arithmetic gives the same result on every platform.
+fn probes(bits_per_key: u32) -> u32 {
+    ((bits_per_key * 69 + 50) / 100).clamp(1, MAX_PROBES)
 }
 
-/// The default filter.
-#[derive(Clone, Copy, Debug)]
-pub struct BloomPolicy {
-    bits_per_key: u32,
-}
+/// Builds the payload of a filter block from the hashes of all distinct user keys.
+///
+/// # Panics
+/// Unless `bits_per_key` is between 1 and [`MAX_BITS_PER_KEY`].
+#[must_use]
+pub fn build(bits_per_key: u32, hashes: &[u64]) -> Vec<u8> {
+    assert!(
+        (1..=MAX_BITS_PER_KEY).contains(&bits_per_key),
+        "bits per key: 1 … {MAX_BITS_PER_KEY}, not {bits_per_key}"
+    );
 
-impl Default for BloomPolicy {
-    fn default() -> Self {
-        Self::new(DEFAULT_BITS_PER_KEY)
-    }
-}
-
-impl BloomPolicy {
-    /// A filter with about `bits_per_key` bits for each distinct user key, 1 …
-    /// [`MAX_BITS_PER_KEY`].
-    ///
-    /// # Panics
-    /// When it is outside those bounds.
-    #[must_use]
-    pub fn new(bits_per_key: u32) -> Self {
-        assert!(
-            (1..=MAX_BITS_PER_KEY).contains(&bits_per_key),
-            "bits per key: 1 … {MAX_BITS_PER_KEY}, not {bits_per_key}"
-        );
-        Self { bits_per_key }
+    // Round the bitmap up to whole 64-bit words, and set the bits of every key.
+    let bits = (hashes.len() as u64 * u64::from(bits_per_key)).max(1);
+    let bitmap_bytes = bits.div_ceil(64) as usize * 8;
+    let mut bloom = bloom_from_bitmap(probes(bits_per_key), &vec![0; bitmap_bytes]);
+    for &hash in hashes {
+        bloom.set(&HashedKey(hash));
     }
 
-    /// The number of probes with the fewest false positives: bits per key × ln 2, rounded. Integer
-    /// arithmetic gives the same result on every platform.
-    fn probes(self) -> u32 {
-        ((self.bits_per_key * 69 + 50) / 100).clamp(1, MAX_PROBES)
-    }
-}
-
-impl FilterPolicy for BloomPolicy {
-    fn id(&self) -> u8 {
-        FILTER_BLOOM
-    }
-
-    fn build(&self, hashes: &[u64]) -> Vec<u8> {
-        // Round the bitmap up to whole 64-bit words, and set the bits of every key.
-        let bits = (hashes.len() as u64 * u64::from(self.bits_per_key)).max(1);
-        let bitmap_bytes = bits.div_ceil(64) as usize * 8;
-        let mut bloom = bloom_from_bitmap(self.probes(), &vec![0; bitmap_bytes]);
-        for &hash in hashes {
-            bloom.set(&HashedKey(hash));
-        }
-
-        // Store the bitmap after our own header, in place of the crate's. Bytes 4..8 are reserved.
-        let mut out = vec![0; BLOOM_HEADER_BYTES];
-        BigEndian::write_u32(&mut out[..4], self.probes());
-        BigEndian::write_u64(&mut out[8..16], hashes.len() as u64);
-        BigEndian::write_u64(&mut out[16..24], bitmap_bytes as u64);
-        out.extend_from_slice(&bloom.as_slice()[CRATE_HEADER_BYTES..]);
-        out
-    }
+    // Store the bitmap after our own header, in place of the crate's. Bytes 4..8 are reserved.
+    let mut out = vec![0; BLOOM_HEADER_BYTES];
+    BigEndian::write_u32(&mut out[..4], probes(bits_per_key));
+    BigEndian::write_u64(&mut out[8..16], hashes.len() as u64);
+    BigEndian::write_u64(&mut out[16..24], bitmap_bytes as u64);
+    out.extend_from_slice(&bloom.as_slice()[CRATE_HEADER_BYTES..]);
+    out
 }
 
 /// A key hash that feeds a hasher its 8 little-endian bytes and nothing else.
@@ -247,7 +174,7 @@ fn bloom_from_bitmap(probes: u32, bitmap: &[u8]) -> Bloom<HashedKey> {
 }
 
 /// Answers lookups from a bloom filter block.
-struct BloomReader {
+pub struct BloomFilter {
     /// The payload, including its header. It shares the memory of the block that was read.
     payload: Bytes,
     probes: u32,
@@ -259,10 +186,10 @@ struct BloomReader {
 /// The largest prime below 2^64.
 const LARGEST_PRIME: u64 = 0xffff_ffff_ffff_ffc5;
 
-impl BloomReader {
+impl BloomFilter {
     /// Validates the header, so that no probe can fall outside the bitmap. The caller has already
-    /// verified the block's checksum.
-    fn open(payload: Bytes, offset: u64) -> Result<Self, Fault> {
+    /// verified the block's checksum. The payload begins at `offset` in the file.
+    pub fn open(payload: Bytes, offset: u64) -> Result<Self, Fault> {
         let fault = |at: u64, expected: String, found: String| {
             Err(Fault::new(offset + at, BlockType::Filter.name(), expected, found))
         };
@@ -301,16 +228,10 @@ impl BloomReader {
     fn bitmap(&self) -> &[u8] {
         &self.payload[BLOOM_HEADER_BYTES..]
     }
-}
 
-impl fmt::Debug for BloomReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.summary().fmt(f)
-    }
-}
-
-impl FilterReader for BloomReader {
-    fn may_contain(&self, key: &Probe) -> bool {
+    /// Returns `false` if the key was certainly not added, and `true` if it may have been.
+    #[must_use]
+    pub fn may_contain(&self, key: &Probe) -> bool {
         let bitmap = self.bitmap();
         let [h0, h1] = key.sips;
 
@@ -333,11 +254,13 @@ impl FilterReader for BloomReader {
         true
     }
 
-    fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.payload.len()
     }
 
-    fn summary(&self) -> FilterSummary {
+    /// Describes the filter for dumps and statistics.
+    #[must_use]
+    pub fn summary(&self) -> FilterSummary {
         FilterSummary {
             name: name(FILTER_BLOOM),
             keys: BigEndian::read_u64(&self.payload[8..16]),
@@ -345,6 +268,12 @@ impl FilterReader for BloomReader {
             bits: self.bits,
             bits_set: self.bitmap().iter().map(|b| u64::from(b.count_ones())).sum(),
         }
+    }
+}
+
+impl fmt::Debug for BloomFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.summary().fmt(f)
     }
 }
 
@@ -358,7 +287,7 @@ mod tests {
         let key = Probe { sips: [u64::MAX, u64::MAX - 1], ..Probe::new(0) };
         let bitmap: u64 = (1 << 63) | (1 << 62) | (1 << 54);
         let payload = [&[0; BLOOM_HEADER_BYTES][..], &bitmap.to_le_bytes()].concat().into();
-        let reader = BloomReader { payload, probes: 3, bits: 64, inverse: u64::MAX / 64 };
+        let reader = BloomFilter { payload, probes: 3, bits: 64, inverse: u64::MAX / 64 };
         assert!(reader.may_contain(&key), "the probes must test the bits 63, 62, and 54");
     }
 
@@ -366,10 +295,9 @@ mod tests {
     fn the_crate_and_the_reader_agree() {
         for (keys, bits_per_key) in [(1u64, 1), (3, 10), (1000, 10), (1000, 3), (777, 40)] {
             let hashes: Vec<u64> = (0..keys).map(|i| key_hash(&i.to_be_bytes())).collect();
-            let policy = BloomPolicy::new(bits_per_key);
-            let payload = Bytes::from(policy.build(&hashes));
-            let bloom = bloom_from_bitmap(policy.probes(), &payload[BLOOM_HEADER_BYTES..]);
-            let reader = BloomReader::open(payload, 0).unwrap();
+            let payload = Bytes::from(build(bits_per_key, &hashes));
+            let bloom = bloom_from_bitmap(probes(bits_per_key), &payload[BLOOM_HEADER_BYTES..]);
+            let reader = BloomFilter::open(payload, 0).unwrap();
             for i in 0..3000u64 {
                 let hash = key_hash(&i.to_be_bytes());
                 let ours = reader.may_contain(&Probe::new(hash));

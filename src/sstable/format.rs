@@ -240,10 +240,10 @@ pub(super) fn compress_block(
         return COMPRESSION_NONE;
     }
     let payload = &out[start + BLOCK_HEADER_BYTES..];
-    let room = lz4_flex::block::get_maximum_output_size(payload.len());
-    if scratch.len() < room {
+    let capacity = lz4_flex::block::get_maximum_output_size(payload.len());
+    if scratch.len() < capacity {
         // Unlike a resized buffer, a new one takes memory only where it is written.
-        *scratch = vec![0; room];
+        *scratch = vec![0; capacity];
     }
     let Ok(len) = lz4_flex::block::compress_into(payload, scratch) else { return COMPRESSION_NONE };
     if len + 4 > payload.len() - payload.len() / 8 {

@@ -154,16 +154,6 @@ impl TableIter {
         self.present.next_key()
     }
 
-    /// Steps forwards, and may pass over entries of this block that lack these sequence numbers.
-    /// It may stop at an entry with another number, so that the caller can end at a key. This is
-    /// cheaper than [`Self::next`] if few entries have them.
-    ///
-    /// # Panics
-    /// When the iterator is not [valid](Self::valid).
-    pub fn next_of(&mut self, seqs: &Range<u64>) -> Result<(), TableError> {
-        if self.past_from == NEVER { self.present.next_of(seqs) } else { self.next() }
-    }
-
     /// Moves to the first entry of data block `i` that has one of these sequence numbers, or to no
     /// position if there is none. No other block is read.
     pub fn first_in_block(&mut self, i: usize, seqs: &Range<u64>) -> Result<(), TableError> {

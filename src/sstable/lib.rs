@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`format`](mod@format) | constants, block header, footer, and properties |
 //! | `block` | entries inside a block: writing, binary search, stepping |
-//! | [`filter`] | [`filter::FilterPolicy`] and [`filter::FilterReader`]; the default bloom filter |
+//! | [`filter`] | [`BloomFilter`]: rules out most absent keys without a read |
 //! | [`builder`] | [`TableBuilder`] |
 //! | `values`, `sequences`, `dense` | format 3: value blocks, the sequence index, its properties |
 //! | `section` | format 4: the present and the past, and the writer of their data blocks |
@@ -62,7 +62,7 @@ pub use builder::{BuildOptions, TableBuilder, TableSummary};
 pub use cache::{BlockCache, CacheStats, Fetch};
 pub use dense::DenseProperties;
 pub use error::{Fault, TableError};
-pub use filter::{BloomPolicy, FilterPolicy, FilterReader, NoFilter, Probe};
+pub use filter::{BloomFilter, Probe};
 pub use format::{Compression, Properties};
 pub use iter::TableIter;
 pub use sequence_iter::SequenceIter;

@@ -6,7 +6,7 @@
 //!  past            a@4  a@2            c@3    all others
 //! ```
 //!
-//! A read of the latest state needs only the present, so the history takes no room in the cache.
+//! A read of the latest state needs only the present, so the history takes no space in the cache.
 //! Before format version 4, the present has all versions. Layout: `proto-spec/sstable.md`.
 
 use super::block::{BlockWriter, REFERENCE_BIT, common_prefix};
@@ -99,7 +99,7 @@ impl SectionWriter {
 
     /// Ends the open block unless the next entry fits, and returns whether it did. The entry stores
     /// `stored_len` bytes, and refers to a value of `referred_len` bytes.
-    pub fn make_room(&mut self, key: &[u8], stored_len: usize, referred_len: usize) -> bool {
+    pub fn end_full_block(&mut self, key: &[u8], stored_len: usize, referred_len: usize) -> bool {
         let is_huge = referred_len > HUGE_VALUE_BLOCKS * self.block_bytes;
         let is_alone = std::mem::replace(&mut self.last_is_huge, is_huge) || is_huge;
         let worst = BlockWriter::entry_bytes_max(key, stored_len);

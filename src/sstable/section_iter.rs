@@ -193,15 +193,6 @@ impl SectionIter {
         if self.key().0 == key { self.next_key() } else { Ok(()) }
     }
 
-    pub fn next_of(&mut self, seqs: &Range<u64>) -> Result<(), TableError> {
-        assert!(self.valid, "next_of is called on a valid iterator");
-        if self.within(|cursor| cursor.advance_to(seqs))? {
-            self.settle()
-        } else {
-            self.first_of(self.block + 1)
-        }
-    }
-
     pub fn first_in_block(&mut self, i: usize, seqs: &Range<u64>) -> Result<(), TableError> {
         if self.open(i)? { self.advance_in_block(seqs) } else { Ok(()) }
     }

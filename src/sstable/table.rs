@@ -10,7 +10,7 @@ use super::block::{Block, Cursor, check_entry};
 use super::cache::{BlockCache, Charge, Fetch};
 use super::dense::DenseProperties;
 use super::error::{Fault, TableError};
-use super::filter::{self, FilterReader, Probe};
+use super::filter::{BloomFilter, FILTER_BLOOM, FILTER_NONE, Probe};
 use super::format::{
     BLOCK_HEADER_BYTES, BlockHandle, BlockType, Compression, Contents, FILE_HEADER_BYTES,
     FOOTER_BYTES, FORMAT_VERSION, FORMAT_VERSION_DENSE, Footer, FooterError, MAGIC, MIN_FILE_BYTES,
@@ -60,7 +60,7 @@ pub struct Table {
     bytes: u64,
     footer: Footer,
     pub(super) index: Index,
-    filter: Option<Box<dyn FilterReader>>,
+    filter: Option<BloomFilter>,
     properties: Properties,
     dense: Option<DenseProperties>,
     cache: Option<Arc<BlockCache>>,
@@ -109,13 +109,13 @@ impl Table {
             return Err(fault(block.fault(block.entries_end(), &expected, found)));
         }
         let index = Index::new(block, footer.data_end(), dense.as_ref()).map_err(fault)?;
-        let payload = match footer.filter_id {
-            0 => Bytes::new(),
-            _ => read_block(&*file, BlockType::Filter, footer.filter)?,
-        };
-        let filter = match filter::open(footer.filter_id, payload, payload_at(footer.filter)) {
-            Some(opened) => opened.map_err(fault)?,
-            None => {
+        let filter = match footer.filter_id {
+            FILTER_NONE => None,
+            FILTER_BLOOM => {
+                let payload = read_block(&*file, BlockType::Filter, footer.filter)?;
+                Some(BloomFilter::open(payload, payload_at(footer.filter)).map_err(fault)?)
+            }
+            _ => {
                 return Err(TableError::Unsupported {
                     path: file.path().to_path_buf(),
                     offset: bytes - FOOTER_BYTES as u64 + 49,
@@ -210,8 +210,8 @@ impl Table {
 
     /// The filter, if it has one.
     #[must_use]
-    pub fn filter(&self) -> Option<&dyn FilterReader> {
-        self.filter.as_deref()
+    pub fn filter(&self) -> Option<&BloomFilter> {
+        self.filter.as_ref()
     }
 
     /// Data blocks.
@@ -345,7 +345,7 @@ impl Table {
         Ok(values.value(reference.range()))
     }
 
-    /// Reads data block `i` with its neighbors, while the cache has free room for the whole
+    /// Reads data block `i` with its neighbors, while the cache has free space for the whole
     /// sstable. After a start or a compaction, the cache is then warm after far fewer misses. The
     /// neighbors are cached like the blocks of a scan.
     ///
@@ -355,7 +355,7 @@ impl Table {
     fn read_with_neighbors(&self, i: usize, fetch: Fetch) -> Option<Block> {
         let present = self.present_blocks();
         let is_wanted = fetch == Fetch::Point && i < present && present >= MIN_BLOCKS_FOR_NEIGHBORS;
-        self.cache.as_ref().filter(|cache| is_wanted && cache.has_room_for(self.bytes))?;
+        self.cache.as_ref().filter(|cache| is_wanted && cache.has_free_bytes(self.bytes))?;
         let first = i - i % NEIGHBORS;
         let group = first..present.min(first + NEIGHBORS);
         let last = self.index.handle(group.end - 1);

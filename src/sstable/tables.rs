@@ -79,7 +79,7 @@ pub struct TableCacheStats {
     pub max_open: u64,
     /// Sstables opened.
     pub opened: u64,
-    /// Sstables closed to make room.
+    /// Sstables closed for others.
     pub closed: u64,
 }
 
@@ -139,7 +139,7 @@ impl TableCache {
     }
 
     /// Adds `slot`, which is being opened, to the ring, and closes others if necessary. Returns
-    /// `false` if there is no room.
+    /// `false` if it does not fit.
     fn admit(&self, slot: &Arc<Slot>) -> bool {
         self.opened.fetch_add(1, Ordering::Relaxed);
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
@@ -167,13 +167,13 @@ impl TableCache {
                 ring.push_back(weak);
             }
         }
-        let has_room = !self.is_over(ring.len() + 1);
-        if has_room {
+        let fits = !self.is_over(ring.len() + 1);
+        if fits {
             ring.push_back(Arc::downgrade(slot));
         } else {
             self.closed.fetch_add(1, Ordering::Relaxed);
         }
-        has_room
+        fits
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the room as a whole; formats in `format`, blocks in `block`, filters in `filter` are
+//! Tests of whole sstables; formats in `format`, blocks in `block`, filters in `filter` are
 //! exercised through the builder and the reader.
 
 mod dense;
@@ -229,12 +229,9 @@ proptest! {
         compression in prop::sample::select(vec![Compression::None, Compression::Lz4]),
         probes in prop::collection::vec((key_strategy(), 0u64..60), 30),
     ) {
-        let filter: Arc<dyn FilterPolicy> = match bits {
-            Some(bits) => Arc::new(BloomPolicy::new(bits)),
-            None => Arc::new(NoFilter),
-        };
+        let bits_per_key = bits.unwrap_or(0);
         let options = BuildOptions {
-            block_bytes, restart_interval, filter, compression
+            block_bytes, restart_interval, bits_per_key, compression
         };
         let table = open(build_as(&model, &options, dense)).unwrap();
         table.verify().unwrap();
@@ -701,8 +698,8 @@ fn versioned_puts_are_told_in_the_footer_and_checked() {
 #[test]
 fn bloom_filters_have_no_false_negatives_and_few_false_positives() {
     let hashes: Vec<u64> = (0..100_000u64).map(|i| key_hash(&i.to_be_bytes())).collect();
-    let payload = BloomPolicy::default().build(&hashes).into();
-    let filter = filter::open(filter::FILTER_BLOOM, payload, 0).unwrap().unwrap().unwrap();
+    let payload = filter::build(filter::DEFAULT_BITS_PER_KEY, &hashes);
+    let filter = BloomFilter::open(payload.into(), 0).unwrap();
     assert!(hashes.iter().all(|&h| filter.may_contain(&Probe::new(h))));
     let misses = 100_000..200_000u64;
     let wrong = misses.filter(|i| filter.may_contain(&Probe::of(&i.to_be_bytes()))).count();
@@ -713,10 +710,8 @@ fn bloom_filters_have_no_false_negatives_and_few_false_positives() {
 
 #[test]
 fn bloom_payloads_with_senseless_lengths_are_refused() {
-    let good = BloomPolicy::default().build(&[1, 2, 3]);
-    let open = |bytes: &[u8]| {
-        filter::open(filter::FILTER_BLOOM, bytes::Bytes::copy_from_slice(bytes), 0).unwrap()
-    };
+    let good = filter::build(filter::DEFAULT_BITS_PER_KEY, &[1, 2, 3]);
+    let open = |bytes: &[u8]| BloomFilter::open(bytes::Bytes::copy_from_slice(bytes), 0);
     assert!(open(&good).is_ok());
     for len in 0..good.len() {
         assert!(open(&good[..len]).is_err(), "truncated to {len}");
@@ -730,7 +725,15 @@ fn bloom_payloads_with_senseless_lengths_are_refused() {
         bad[at] = byte;
         assert!(open(&bad).is_err(), "byte {at} = {byte}");
     }
-    assert!(filter::open(2, good.into(), 0).is_none());
+}
+
+#[test]
+fn an_unknown_filter_is_refused() {
+    let mut bytes = build(&sample(), &BuildOptions::default());
+    let at = bytes.len() - format::FOOTER_BYTES;
+    let footer = format::Footer::decode(bytes[at..].try_into().unwrap(), at as u64).unwrap();
+    bytes[at..].copy_from_slice(&format::Footer { filter_id: 2, ..footer }.encode(at as u64));
+    assert!(matches!(open(bytes), Err(TableError::Unsupported { what: "filter", found: 2, .. })));
 }
 
 #[test]
@@ -885,17 +888,17 @@ fn failed_lookups(table: &Arc<Table>, keys: u32) -> usize {
 }
 
 #[test]
-fn neighbors_are_read_only_while_the_cache_has_room_for_the_table() {
+fn neighbors_are_read_only_while_the_cache_has_capacity_for_the_table() {
     let (bytes, keys) = large_table();
-    for (capacity, has_room) in [(4 * bytes.len(), true), (bytes.len() / 2, false)] {
+    for (capacity, has_capacity) in [(4 * bytes.len(), true), (bytes.len() / 2, false)] {
         let cache = BlockCache::new(capacity as u64);
         let (file, table) = open_cached(bytes.clone(), 1, &cache);
         let opened = file.operations();
         let blocks = table.data_blocks() as u64;
         assert_eq!(failed_lookups(&table, keys), 0);
         let reads = file.operations() - opened;
-        assert_eq!(reads == blocks.div_ceil(15), has_room, "{reads} reads for {blocks} blocks");
-        assert_eq!(reads >= blocks, !has_room);
+        assert_eq!(reads == blocks.div_ceil(15), has_capacity, "{reads} reads for {blocks} blocks");
+        assert_eq!(reads >= blocks, !has_capacity);
     }
 }
 
@@ -1083,14 +1086,14 @@ fn a_walk_over_some_sequence_numbers_passes_over_the_others() {
             let mut found = Listing::new();
             let mut steps = 0;
             let mut iter = table.iter();
-            iter.seek_to_first().unwrap();
-            while iter.valid() {
-                let (key, trailer) = iter.key();
-                if wanted(trailer) {
+            for block in 0..table.data_blocks() {
+                iter.first_in_block(block, &seqs).unwrap();
+                while iter.valid() {
+                    let (key, trailer) = iter.key();
                     found.push((key.to_vec(), trailer, iter.value().to_vec()));
+                    steps += 1;
+                    iter.next_in_block(&seqs).unwrap();
                 }
-                steps += 1;
-                iter.next_of(&seqs).unwrap();
             }
             let expected = entries(&model).into_iter().filter(|(_, trailer, _)| wanted(*trailer));
             assert_eq!(found, expected.collect::<Listing>(), "{seqs:?}, interval {interval}");

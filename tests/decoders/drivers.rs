@@ -719,13 +719,11 @@ pub fn sstable_parts(data: &[u8]) {
         properties.encode(&mut out);
         assert_eq!(out, data, "one spelling of {properties:?}");
     }
-    for id in 0..3 {
-        if let Some(Ok(Some(filter))) = filter::open(id, bytes::Bytes::copy_from_slice(data), 100) {
-            let summary = filter.summary();
-            assert!(summary.bits_set <= summary.bits);
-            for hash in [0, 1, u64::MAX, data.len() as u64] {
-                std::hint::black_box(filter.may_contain(&Probe::new(hash)));
-            }
+    if let Ok(filter) = filter::BloomFilter::open(bytes::Bytes::copy_from_slice(data), 100) {
+        let summary = filter.summary();
+        assert!(summary.bits_set <= summary.bits);
+        for hash in [0, 1, u64::MAX, data.len() as u64] {
+            std::hint::black_box(filter.may_contain(&Probe::new(hash)));
         }
     }
 }

@@ -16,7 +16,7 @@ use beachdb_proto::frame::FLAG_NO_CRC;
 use beachdb_proto::{Opcode, Request, Response};
 use beachdb_raft::{Entry, HardState, IoId, LogStore, Persist};
 use beachdb_raft_log::RaftLog;
-use beachdb_sstable::{BuildOptions, FilterPolicy, NoFilter, TableBuilder};
+use beachdb_sstable::{BuildOptions, TableBuilder};
 use beachdb_wal::segment::SegmentWriter;
 use beachdb_wal::{self as wal, LogKind, RecordKind};
 use serde_json::Value;
@@ -476,11 +476,11 @@ fn manifests() -> Vec<Vec<u8>> {
     vec![disk.read_file(path).unwrap(), manifest::encode_current(7)]
 }
 
-fn table(entries: u64, block_bytes: usize, filter: Arc<dyn FilterPolicy>) -> Vec<u8> {
+fn table(entries: u64, block_bytes: usize, bits_per_key: u32) -> Vec<u8> {
     let disk = SimDisk::new(1);
     let file = disk.open(Path::new("/1.sst"), OpenMode::CreateNew).unwrap();
     let options =
-        BuildOptions { block_bytes, restart_interval: 3, filter, ..BuildOptions::default() };
+        BuildOptions { block_bytes, restart_interval: 3, bits_per_key, ..BuildOptions::default() };
     let mut builder = TableBuilder::new(file, options);
     for i in 0..entries {
         let key = format!("key{:03}", i / 3);
@@ -496,11 +496,11 @@ fn table(entries: u64, block_bytes: usize, filter: Arc<dyn FilterPolicy>) -> Vec
 fn tables() -> Vec<Vec<u8>> {
     let rows = &vectors("sstable_table.json")["file_hex"];
     let golden = rows.as_array().unwrap().iter().flat_map(|row| unhex(row.as_str().unwrap()));
-    let bloom = BuildOptions::default().filter;
+    let bloom = BuildOptions::default().bits_per_key;
     vec![
         golden.collect(),
-        table(1, 64, Arc::new(NoFilter)),
-        table(20, 64, Arc::clone(&bloom)),
+        table(1, 64, 0),
+        table(20, 64, bloom),
         table(60, 200, bloom),
         table_of_vector("sstable_table_lz4.json"),
         table_of_vector("sstable_table_dense.json"),

@@ -10,7 +10,7 @@ use crate::stats::Percentiles;
 use crate::status::say;
 use crate::workload::{Mix, Op, OpKind, Workload, WorkloadOptions};
 use beachdb_base::hash::key_hash;
-use beachdb_sstable::filter::{self, BloomPolicy, FilterPolicy, FilterReader, Probe};
+use beachdb_sstable::filter::{self, BloomFilter, Probe};
 use hdrhistogram::Histogram;
 
 /// Puts in one batch of `fillbatchsync`.
@@ -60,7 +60,7 @@ struct Bench<'a, E> {
     options: &'a BenchOptions,
     keys: Workload,
     store: Option<E>,
-    filter: Option<Box<dyn FilterReader>>,
+    filter: Option<BloomFilter>,
     /// The keys that exist.
     live: BitSet,
     pairs: Pairs,
@@ -322,15 +322,11 @@ impl<'a, E: Engine> Bench<'a, E> {
     }
 
     /// One filter over all keys.
-    fn build_filter(&mut self) -> Result<Box<dyn FilterReader>, String> {
+    fn build_filter(&mut self) -> Result<BloomFilter, String> {
         let hashes: Vec<u64> =
             (0..self.options.num).map(|i| key_hash(self.keys.key(&put_op(i)))).collect();
-        let policy = BloomPolicy::new(self.options.engine.bits_per_key);
-        let payload = policy.build(&hashes);
-        let opened = filter::open(policy.id(), payload.into(), 0)
-            .transpose()
-            .map_err(|e| format!("{e:?}"))?;
-        opened.flatten().ok_or_else(|| "the new bloom filter cannot be opened".into())
+        let payload = filter::build(self.options.engine.bits_per_key, &hashes);
+        BloomFilter::open(payload.into(), 0).map_err(|fault| fault.to_string())
     }
 
     fn ask_filter(&mut self, timer: &mut Timer, reads: u64, order: &Order) -> Result<u64, String> {

@@ -9,8 +9,8 @@
 //!   below.
 //! - It overlaps so many grandparents that its own compaction would be too large.
 //!
-//! The job begins only if the disk has room for its outputs. It stops if other writers take this
-//! room. The last free space therefore remains available to the log.
+//! The job begins only if the disk has space for its outputs. It stops if other writers take this
+//! space. The last free space therefore remains available to the log.
 //!
 //! The same inputs yield the same bytes, and the inputs never change. A failed job removes its
 //! outputs. If it cannot, the next open removes them.
@@ -22,18 +22,17 @@ use super::super::options::TableFormat;
 use super::super::range_delete::RangeDeletes;
 use super::gap;
 use super::policy::Pick;
-use super::reclaim::Survey;
+use super::reclaim::Measurement;
 use super::yielding::Pacer;
 use crate::compaction::gc::{Keep, Verdict};
 use crate::manifest::edit::{MAX_LEVELS, TableMeta};
 use crate::manifest::version::{LiveTable, Tables, Version};
-use crate::read::level_iter::LevelIter;
 use crate::read::merge::{Merge, Source};
 use crate::space::owned_keys::OwnedKeys;
 use crate::space::table_dir::TableDir;
 use beachdb_base::{Nanos, SequenceNumber, internal_key};
 use beachdb_env::OpenMode;
-use beachdb_sstable::{Fetch, TableBuilder, TableError};
+use beachdb_sstable::{TableBuilder, TableError};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -77,7 +76,7 @@ pub(crate) struct CompactJob {
     /// The most memory for the indexes of level 0, whose sstables are all open during the merge.
     pub index_bytes: u64,
     /// The space that must remain free in addition to its outputs.
-    pub spare_bytes: u64,
+    pub headroom_bytes: u64,
     /// The expected size of its outputs.
     pub output_bytes: u64,
     /// Sorted runs of sstables that are newer than the inputs. Versions that they hide are omitted.
@@ -107,7 +106,7 @@ pub(crate) enum Fault {
     /// An input cannot be read.
     Input(EngineError),
     /// The outputs might not fit on the disk, or did not: nothing is left of them.
-    NoRoom {
+    NoSpace {
         /// Bytes that may be needed.
         needed: u64,
         /// Bytes that are free.
@@ -125,7 +124,7 @@ impl CompactJob {
         // 1. Refuse to start if the outputs would take the space that the log needs.
         self.limit_indexes().map_err(Fault::Input)?;
         let borders = gap::skip(&mut self.pick).map_err(Fault::Input)?;
-        self.check_room(self.output_bytes.min(self.pick.bytes()))?;
+        self.check_free_space(self.output_bytes.min(self.pick.bytes()))?;
         let mut outputs = Outputs {
             job: &self,
             borders,
@@ -159,7 +158,7 @@ impl CompactJob {
             // The process stops. The files remain for an analysis until the next open.
             Err(Fault::Output(e) | Fault::Input(e)) if e.is_simulated_crash() => true,
             Err(Fault::Output(e)) => !e.may_build_again(),
-            Err(Fault::Input(_) | Fault::Cancelled | Fault::NoRoom { .. }) => false,
+            Err(Fault::Input(_) | Fault::Cancelled | Fault::NoSpace { .. }) => false,
         };
         let inputs = self
             .pick
@@ -172,7 +171,7 @@ impl CompactJob {
     }
 
     /// Reads the only input, and writes nothing. Blocks on the disk.
-    pub fn survey(self) -> Result<Survey, Fault> {
+    pub fn measure(self) -> Result<Measurement, Fault> {
         let mut kept_bytes = 0;
         merge(&self, |at| {
             kept_bytes += entry_bytes(at);
@@ -181,7 +180,7 @@ impl CompactJob {
         let merged_bytes = self.progress.merged_bytes.load(Ordering::Relaxed).max(1);
         let live = (u128::from(self.pick.bytes()) * u128::from(kept_bytes))
             .div_ceil(u128::from(merged_bytes));
-        Ok(Survey { horizon: self.horizon, live_bytes: live as u64 })
+        Ok(Measurement { horizon: self.horizon, live_bytes: live as u64 })
     }
 
     /// Leaves the newest sstables of level 0 for a later compaction, if their indexes do not fit.
@@ -201,12 +200,12 @@ impl CompactJob {
         Ok(())
     }
 
-    /// Fails unless `bytes` and the spare room are free. If the free space cannot be measured, the
+    /// Fails unless `bytes` and the headroom are free. If the free space cannot be measured, the
     /// job continues until a write fails.
-    fn check_room(&self, bytes: u64) -> Result<(), Fault> {
-        let needed = bytes + self.spare_bytes;
+    fn check_free_space(&self, bytes: u64) -> Result<(), Fault> {
+        let needed = bytes + self.headroom_bytes;
         match self.dir.disk.free_bytes(&self.dir.path) {
-            Ok(free) if free < needed => Err(Fault::NoRoom { needed, free }),
+            Ok(free) if free < needed => Err(Fault::NoSpace { needed, free }),
             _ => Ok(()),
         }
     }
@@ -273,7 +272,8 @@ struct Newer {
 
 impl Newer {
     fn new(job: &CompactJob, first_key: &[u8]) -> Result<Self, EngineError> {
-        let mut merge = Merge::new(job.newer.iter().map(|run| source(run)).collect());
+        let mut merge =
+            Merge::new(job.newer.iter().map(|run| Source::once(Arc::clone(run))).collect());
         merge.seek(first_key, u64::MAX)?;
         Ok(Self { merge, horizon: job.horizon.0 << 8 | 0xff })
     }
@@ -313,33 +313,16 @@ fn fault_of_output(error: EngineError) -> Fault {
 /// Sstables of level 0 overlap and are merged one by one; those of other levels are walked one
 /// after the other.
 fn sources(pick: &Pick) -> Vec<Source<'static>> {
-    let mut sources = Vec::new();
-    let mut level = |sstables: &[Arc<LiveTable>]| {
-        if !sstables.is_empty() {
-            sources.push(source(sstables));
-        }
-    };
-    if pick.level > 0 {
-        level(&pick.upper);
-    } else {
-        for sstable in &pick.upper {
-            level(std::slice::from_ref(sstable));
-        }
-    }
-    level(&pick.lower);
-    sources
-}
-
-/// Reads sstables that are sorted by key.
-fn source(run: &[Arc<LiveTable>]) -> Source<'static> {
-    Source::Level(LevelIter::new(run.into(), 0..run.len(), Fetch::Once))
+    let run_len = if pick.level == 0 { 1 } else { usize::MAX };
+    let runs = pick.upper.chunks(run_len).chain([&pick.lower[..]]);
+    runs.filter(|run| !run.is_empty()).map(Source::once).collect()
 }
 
 /// Whether a key may have a version below the output level. Keys are asked for in ascending order.
 struct Below<'a> {
     /// The deeper levels, each with the index of the first sstable that may hold the next key.
     levels: Vec<(&'a Tables, usize)>,
-    /// Whether the job surveys an sstable of level 0, where older sstables may hold any key.
+    /// Whether the job measures an sstable of level 0, where older sstables may hold any key.
     is_in_level_0: bool,
 }
 
@@ -413,8 +396,8 @@ impl Outputs<'_> {
         if self.bytes() >= self.measure_at {
             // The end of the open sstable is still in the builder's buffer.
             let buffered = self.open.as_ref().map_or(0, |(_, builder)| builder.buffered_bytes());
-            self.job.check_room(buffered)?;
-            self.measure_at = self.bytes() + (self.job.spare_bytes / 8).max(MEASURE_BYTES_MIN);
+            self.job.check_free_space(buffered)?;
+            self.measure_at = self.bytes() + (self.job.headroom_bytes / 8).max(MEASURE_BYTES_MIN);
         }
         at.load_value().map_err(Fault::Input)?;
         let (key, trailer) = at.key().expect("the merge is at a version");

@@ -56,10 +56,10 @@ mod yielding;
 pub(crate) use garbage::{Garbage, GarbageSink};
 pub(crate) use job::{CompactJob, Compacted, Fault, Progress};
 pub use picker::Avoided;
+pub(crate) use policy::Pick;
 pub use policy::{CompactionOptions, Reason, Shape};
-pub(crate) use policy::{CompactionPolicy, Leveled, Pick};
 pub use pressure::{MAX_WRITE_STALL_NS, Pressure, StallReason};
-pub(crate) use reclaim::Survey;
+pub(crate) use reclaim::Measurement;
 
 use crate::context::Context;
 use crate::jobs::{Output, Written};
@@ -67,7 +67,7 @@ use crate::manifest::edit::VersionEdit;
 use crate::manifest::version::LiveTable;
 use crate::{EngineError, EngineStats, RETRY_NS, Work};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_env::{JobId, Lane};
+use beachdb_env::Lane;
 use picker::Picker;
 use reclaim::Task;
 use std::ops::Range;
@@ -87,18 +87,18 @@ pub(crate) struct Compaction {
 
 enum Stage {
     Idle,
-    Running(JobId, Box<Running>),
+    Running(Box<Running>),
     /// Its sstables are complete, and its edit waits for the manifest.
     Built(Box<Ready>),
     /// The manifest is being written.
-    Installing(JobId, Box<Ready>),
+    Installing(Box<Ready>),
     /// The disk was full. At this time, the edit is retried, or else a new task is picked.
     Waiting(Nanos, Option<Box<Ready>>),
     /// A sync or write failed, and the engine no longer compacts.
     Failed,
 }
 
-/// A compaction or a survey whose job runs.
+/// A compaction or a measurement whose job runs.
 struct Running {
     pick: Pick,
     horizon: SequenceNumber,
@@ -176,9 +176,9 @@ impl Compaction {
         }
 
         let Some(task) = self.picker.next_task(cx, waits) else {
-            let lacks_room = self.picker.settle();
-            if lacks_room && !waits {
-                self.stage = Stage::Waiting(self.picker.wait_for_room(cx.clock.now()), None);
+            let lacks_space = self.picker.settle();
+            if lacks_space && !waits {
+                self.stage = Stage::Waiting(self.picker.wait_for_space(cx.clock.now()), None);
             }
             return false;
         };
@@ -188,18 +188,18 @@ impl Compaction {
 
     /// Submits the job of `task`, if it needs one, and returns the task's first stage.
     fn begin(&self, cx: &mut Context, task: Task) -> Stage {
-        let is_survey = matches!(task, Task::Survey(_));
+        let only_measures = matches!(task, Task::Measure(_));
         let (pick, live_bytes) = match task {
-            Task::Compact(pick) | Task::Survey(pick) => (pick, None),
+            Task::Compact(pick) | Task::Measure(pick) => (pick, None),
             Task::Rewrite { pick, live_bytes } => (pick, Some(live_bytes)),
         };
 
         // The pick and the job use the same horizon, because it decides which versions are dropped.
         let view = self.picker.view(cx);
         let horizon = view.horizon;
-        let reads_newer = !pick.is_edit() && (is_survey || live_bytes.is_some());
+        let reads_newer = !pick.is_edit() && (only_measures || live_bytes.is_some());
         let newer = if reads_newer { view.newer_than(&pick) } else { Vec::new() };
-        if !is_survey {
+        if !only_measures {
             cx.history.allow_drops(horizon);
         }
 
@@ -232,19 +232,23 @@ impl Compaction {
             numbers: numbers.clone(),
             table_bytes,
             index_bytes: cx.options.cache_bytes.max(MIN_INDEX_BYTES),
-            spare_bytes: self.picker.spare_bytes(cx, live_bytes),
+            headroom_bytes: self.picker.headroom_bytes(cx, live_bytes),
             output_bytes: live_bytes.unwrap_or_else(|| pick.bytes()),
             newer,
             most_overlap: self.picker.most_overlap(table_bytes),
             progress: Arc::clone(&progress),
             pacer: Some(self.traffic.pacer(&cx.clock)),
         };
-        let job = cx.jobs.submit(Lane::Compact, move || {
-            if is_survey { Output::Surveyed(work.survey()) } else { Output::Compacted(work.run()) }
+        cx.jobs.submit(Lane::Compact, move || {
+            if only_measures {
+                Output::Measured(work.measure())
+            } else {
+                Output::Compacted(work.run())
+            }
         });
         let progress = CancelOnDrop(progress);
         let running = Running { pick, horizon, numbers, progress, wanted: true, live_bytes };
-        Stage::Running(job, Box::new(running))
+        Stage::Running(Box::new(running))
     }
 
     /// Whether the compaction has only to be installed.
@@ -252,53 +256,56 @@ impl Compaction {
         matches!(self.stage, Stage::Built(_))
     }
 
-    /// Whether this is the result of the compaction's job.
-    pub fn awaits(&self, id: JobId, output: &Output) -> bool {
-        match (&self.stage, output) {
-            (Stage::Running(job, _), Output::Compacted(_) | Output::Surveyed(_))
-            | (Stage::Installing(job, _), Output::Written(_)) => *job == id,
-            _ => false,
-        }
+    /// Whether the compaction's job has the manifest.
+    pub const fn is_installing(&self) -> bool {
+        matches!(self.stage, Stage::Installing(_))
     }
 
-    /// Takes the result of a job that has run for `ns` nanoseconds. Returns whether an edit has
-    /// become durable.
-    pub fn job_done(
-        &mut self,
-        cx: &mut Context,
-        output: Output,
-        ns: u64,
-        now: Nanos,
-    ) -> Result<bool, EngineError> {
-        let (running, output) = match (std::mem::replace(&mut self.stage, Stage::Idle), output) {
-            (Stage::Installing(_, ready), Output::Written(done)) => {
-                return self.written(cx, ready, done, now);
-            }
-            (Stage::Running(_, running), output) => (*running, output),
-            _ => unreachable!("the compaction awaits this job"),
+    /// Ends the running task, whose job has completed, and returns its unused file numbers.
+    fn end_job(&mut self, cx: &mut Context) -> Running {
+        let Stage::Running(running) = std::mem::replace(&mut self.stage, Stage::Idle) else {
+            unreachable!("the compaction has a job")
         };
         let used = running.progress.0.numbers_used.load(Ordering::Relaxed);
         cx.versions.return_numbers(running.numbers.start + used..running.numbers.end);
+        *running
+    }
 
-        match output {
-            Output::Compacted(Ok(done)) if !running.wanted => cx.unused.retire(done.sstables),
-            Output::Compacted(Ok(Compacted { pick, sstables, hidden, spent })) => {
+    /// Takes the result of a merge that has run for `ns` nanoseconds.
+    pub fn compacted(
+        &mut self,
+        cx: &mut Context,
+        result: Result<Compacted, Fault>,
+        ns: u64,
+        now: Nanos,
+    ) -> Result<(), EngineError> {
+        let running = self.end_job(cx);
+        match result {
+            Ok(done) if !running.wanted => cx.unused.retire(done.sstables),
+            Ok(Compacted { pick, sstables, hidden, spent }) => {
                 self.picker.built();
                 let ready = Ready { pick, sstables, horizon: running.horizon, hidden, spent, ns };
                 self.stage = Stage::Built(Box::new(ready));
             }
-            Output::Compacted(Err(fault)) => self.failed(cx, &running, fault, now)?,
-            Output::Surveyed(Ok(survey)) => {
-                let survey = running.wanted.then_some(survey);
-                self.picker.surveyed(running.pick.upper[0].meta.number, survey);
-            }
-            Output::Surveyed(Err(fault)) => {
-                self.picker.surveyed(running.pick.upper[0].meta.number, None);
-                self.failed(cx, &running, fault, now)?;
-            }
-            _ => unreachable!("the compaction awaits this job"),
+            Err(fault) => self.failed(cx, &running, fault, now)?,
         }
-        Ok(false)
+        Ok(())
+    }
+
+    /// Takes the result of a measurement.
+    pub fn measured(
+        &mut self,
+        cx: &mut Context,
+        result: Result<Measurement, Fault>,
+        now: Nanos,
+    ) -> Result<(), EngineError> {
+        let running = self.end_job(cx);
+        let usable = result.as_ref().ok().filter(|_| running.wanted);
+        self.picker.measured(running.pick.upper[0].meta.number, usable.copied());
+        match result {
+            Ok(_) => Ok(()),
+            Err(fault) => self.failed(cx, &running, fault, now),
+        }
     }
 
     /// A failed task is retried, replaced by a smaller one, or its inputs are excluded.
@@ -311,7 +318,7 @@ impl Compaction {
     ) -> Result<(), EngineError> {
         if let Some(live_bytes) = running.live_bytes {
             self.picker.limit_rewrites(cx, live_bytes, &fault);
-            if matches!(fault, Fault::NoRoom { .. }) {
+            if matches!(fault, Fault::NoSpace { .. }) {
                 return Ok(());
             }
         }
@@ -324,8 +331,8 @@ impl Compaction {
             Fault::Input(e) if !e.is_simulated_crash() => {
                 self.picker.input_failed(cx, &running.pick, &e, now);
             }
-            Fault::NoRoom { needed, free } => {
-                if let Some(until) = self.picker.lacked_room(cx, needed, free, now) {
+            Fault::NoSpace { needed, free } => {
+                if let Some(until) = self.picker.lacked_space(cx, needed, free, now) {
                     self.stage = Stage::Waiting(until, None);
                 }
             }
@@ -353,7 +360,7 @@ impl Compaction {
         };
 
         match cx.write_edit(edit) {
-            Ok(job) => self.stage = Stage::Installing(job, ready),
+            Ok(()) => self.stage = Stage::Installing(ready),
             Err(why) => {
                 // The edit contradicts the state, because of a bug or an inconsistent level.
                 // Discard the compaction, so that it cannot corrupt the tree.
@@ -367,13 +374,15 @@ impl Compaction {
     }
 
     /// Takes the result of the edit, and returns whether the edit is durable.
-    fn written(
+    pub fn written(
         &mut self,
         cx: &mut Context,
-        ready: Box<Ready>,
         done: Written,
         now: Nanos,
     ) -> Result<bool, EngineError> {
+        let Stage::Installing(ready) = std::mem::replace(&mut self.stage, Stage::Idle) else {
+            unreachable!("the compaction has the manifest")
+        };
         match cx.finish_edit(done, &ready.sstables) {
             Ok(()) => {}
             Err(e) if e.is_disk_full() => {
@@ -420,16 +429,17 @@ impl Compaction {
     pub fn retry(&mut self, cx: &mut Context) {
         match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Waiting(_, Some(ready)) => {
-                self.stage = Stage::Installing(cx.retry_edit(), ready)
+                cx.retry_edit();
+                self.stage = Stage::Installing(ready);
             }
-            Stage::Waiting(_, None) => self.picker.look_for_room(),
+            Stage::Waiting(_, None) => self.picker.retry_with_new_space(),
             stage => self.stage = stage,
         }
     }
 
     /// Asks a running job to end.
     pub fn cancel(&self) {
-        if let Stage::Running(_, running) = &self.stage {
+        if let Stage::Running(running) = &self.stage {
             running.progress.0.cancelled.store(true, Ordering::Relaxed);
         }
     }
@@ -447,9 +457,9 @@ impl Compaction {
         self.cancel();
 
         match std::mem::replace(&mut self.stage, Stage::Idle) {
-            Stage::Running(job, mut running) => {
+            Stage::Running(mut running) => {
                 running.wanted = false;
-                self.stage = Stage::Running(job, running);
+                self.stage = Stage::Running(running);
             }
             Stage::Built(ready) | Stage::Waiting(_, Some(ready)) => ready.discard(cx),
             Stage::Failed => self.stage = Stage::Failed,
@@ -469,7 +479,7 @@ impl Compaction {
             Stage::Failed => "failed",
         };
 
-        let Stage::Running(_, running) = &self.stage else { return };
+        let Stage::Running(running) = &self.stage else { return };
         let Running { pick, progress, .. } = &**running;
         stats.compaction = Some(RunningCompaction {
             reason: Some(pick.reason),

@@ -7,7 +7,7 @@
 use super::manual::Manual;
 use super::policy::{MAX_GRANDPARENT_TABLES, View};
 use super::reclaim::{Reclaim, Task};
-use super::{CompactionPolicy, Fault, Leveled, Pick, Reason, Shape, Survey, pressure};
+use super::{Fault, Measurement, Pick, Reason, Shape, pressure};
 use crate::context::Context;
 use crate::manifest::parse_table_file_name;
 use crate::space::census::Census;
@@ -45,8 +45,8 @@ pub(crate) struct Picker {
     settled: bool,
     /// The retry delay, which grows while the disk stays full.
     backoff: Backoff,
-    /// The most bytes that the next compaction may write, after the previous one found no room.
-    room: Option<u64>,
+    /// The most bytes that the next compaction may write, after the previous one found no space.
+    budget: Option<u64>,
     /// The owner refuses writes for lack of space.
     is_short: bool,
     reclaim: Reclaim,
@@ -56,7 +56,7 @@ pub(crate) struct Picker {
     writers: Writers,
     /// The sstables of level 0 and the debt that do not delay writers: they existed at the start,
     /// or could not be compacted. Neither part exceeds its value in `shape`.
-    old: (usize, u64),
+    exempt: (usize, u64),
 }
 
 /// Whether the database is being written to, as observed at each tick.
@@ -71,16 +71,16 @@ struct Writers {
 
 impl Picker {
     pub fn new(cx: &Context) -> Self {
-        let shape = Leveled.shape(cx.versions.current(), &cx.options.compaction);
+        let shape = Shape::of(cx.versions.current(), &cx.options.compaction);
         Self {
-            old: pressure::felt(&shape, &cx.options.compaction),
+            exempt: pressure::excess(&shape, &cx.options.compaction),
             shape,
             avoided: BTreeMap::new(),
             manual: None,
             manual_was_last: false,
             settled: false,
             backoff: Backoff::from_nanos(RETRY_NS, 64 * RETRY_NS),
-            room: None,
+            budget: None,
             is_short: false,
             reclaim: Reclaim::default(),
             census: Census::default(),
@@ -109,7 +109,7 @@ impl Picker {
 
     /// The sstables of level 0 and the debt that delay writers.
     pub const fn backlog(&self) -> (usize, u64) {
-        (self.shape.levels[0].tables - self.old.0, self.shape.debt - self.old.1)
+        (self.shape.levels[0].tables - self.exempt.0, self.shape.debt - self.exempt.1)
     }
 
     /// Requests a new search for work, because more versions may have become garbage.
@@ -118,15 +118,15 @@ impl Picker {
     }
 
     /// The free space may have grown.
-    pub const fn look_for_room(&mut self) {
-        self.reclaim.forget_room();
+    pub const fn retry_with_new_space(&mut self) {
+        self.reclaim.reset_budget();
         self.settled = false;
     }
 
     pub const fn set_short_of_space(&mut self, is_short: bool) {
         self.is_short = is_short;
         if is_short {
-            self.look_for_room();
+            self.retry_with_new_space();
         }
     }
 
@@ -138,17 +138,17 @@ impl Picker {
 
     /// Measures the levels again after an edit.
     pub fn version_changed(&mut self, cx: &Context) {
-        self.shape = Leveled.shape(cx.versions.current(), &cx.options.compaction);
+        self.shape = Shape::of(cx.versions.current(), &cx.options.compaction);
         self.settled = false;
 
-        let felt = pressure::felt(&self.shape, &cx.options.compaction);
-        self.old = (self.old.0.min(felt.0), self.old.1.min(felt.1));
+        let excess = pressure::excess(&self.shape, &cx.options.compaction);
+        self.exempt = (self.exempt.0.min(excess.0), self.exempt.1.min(excess.1));
     }
 
     /// A snapshot has replaced all sstables. Its debt does not delay writers.
     pub fn version_replaced(&mut self, cx: &Context) {
         self.version_changed(cx);
-        self.old = pressure::felt(&self.shape, &cx.options.compaction);
+        self.exempt = pressure::excess(&self.shape, &cx.options.compaction);
         self.manual = None;
         self.avoided.clear();
         self.reclaim = Reclaim::default();
@@ -163,13 +163,13 @@ impl Picker {
             last_seq: cx.versions.durable().last_seq,
             range_deletes: cx.range_deletes.all(),
             avoided: &self.avoided,
-            room: self.room,
+            budget: self.budget,
             tries: self.backoff.failures(),
             quiet: self.is_quiet(cx),
         }
     }
 
-    /// The next task. `waits`: compactions that need room for their inputs wait for space.
+    /// The next task. `waits`: compactions that need space for their inputs wait for space.
     pub(super) fn next_task(&mut self, cx: &mut Context, waits: bool) -> Option<Task> {
         // Covered sstables are dropped without being read.
         if self.may_compact(cx)
@@ -187,7 +187,7 @@ impl Picker {
         if !waits && let Some(pick) = self.pick(cx) {
             return Some(Task::Compact(pick));
         }
-        if !waits && self.room.is_none() && cx.read_only.is_none() && self.may_collect(cx) {
+        if !waits && self.budget.is_none() && cx.read_only.is_none() && self.may_collect(cx) {
             return self.reclaim.by_census(&self.view(cx), &self.census);
         }
         if is_first { None } else { self.pick_reclaim(cx) }
@@ -196,7 +196,7 @@ impl Picker {
     /// Records that there is no task. Returns whether the free space has limited the search.
     pub const fn settle(&mut self) -> bool {
         self.settled = true;
-        self.room.take().is_some()
+        self.budget.take().is_some()
     }
 
     const fn may_compact(&self, cx: &Context) -> bool {
@@ -204,8 +204,8 @@ impl Picker {
     }
 
     fn pick_reclaim(&mut self, cx: &Context) -> Option<Task> {
-        let lacks_room = self.is_short || self.room.is_some();
-        if !lacks_room || !self.may_compact(cx) || beachdb_base::planted!(NeedsRoomForGarbage) {
+        let lacks_space = self.is_short || self.budget.is_some();
+        if !lacks_space || !self.may_compact(cx) || beachdb_base::planted!(NeedsRoomForGarbage) {
             return None;
         }
 
@@ -225,8 +225,8 @@ impl Picker {
             return Some(pick);
         }
 
-        // A manual compaction waits until the disk has room for it.
-        if self.room.is_none()
+        // A manual compaction waits until the disk has space for it.
+        if self.budget.is_none()
             && let Some(pick) = self.pick_manual(cx)
         {
             self.manual_was_last = true;
@@ -247,22 +247,22 @@ impl Picker {
     /// The automatic compactions.
     fn pick_due(&mut self, cx: &Context) -> Option<Pick> {
         if cx.options.compaction.automatic
-            && let Some(pick) = Leveled.pick(&self.view(cx))
+            && let Some(pick) = self.view(cx).pick()
         {
             return Some(pick);
         }
 
         // The remaining debt cannot be compacted, so it must not delay writers.
-        self.old = pressure::felt(&self.shape, &cx.options.compaction);
+        self.exempt = pressure::excess(&self.shape, &cx.options.compaction);
         None
     }
 
     /// The space that must remain free in addition to a compaction's outputs; smaller if space is
     /// short. A small rewrite that frees space may take half of what is left.
-    pub fn spare_bytes(&self, cx: &Context, live_bytes: Option<u64>) -> u64 {
+    pub fn headroom_bytes(&self, cx: &Context, live_bytes: Option<u64>) -> u64 {
         let table_bytes = cx.options.compaction.table_bytes.max(1);
-        match (live_bytes, self.room) {
-            // No flush can use the last block, and the manifest has its own room for the edit.
+        match (live_bytes, self.budget) {
+            // No flush can use the last block, and the manifest has its own space for the edit.
             (Some(..=BLOCK_BYTES), _) if cx.read_only.is_some() => 0,
             (Some(_), None) if !self.is_short && cx.read_only.is_none() => table_bytes,
             (Some(live_bytes), _) => live_bytes.min(table_bytes / 16).max(BLOCK_BYTES),
@@ -273,44 +273,44 @@ impl Picker {
 
     /// The most bytes of the next deeper level that one output may overlap.
     pub fn most_overlap(&self, table_bytes: u64) -> u64 {
-        self.room.map_or(MAX_GRANDPARENT_TABLES * table_bytes, |room| (room / 4).max(1))
+        self.budget.map_or(MAX_GRANDPARENT_TABLES * table_bytes, |budget| (budget / 4).max(1))
     }
 
-    /// A survey of `sstable` has ended, possibly without a usable result.
-    pub fn surveyed(&mut self, sstable: u64, survey: Option<Survey>) {
-        // Surveys need not end while writes continue, so the next pick measures the room again.
-        self.room = None;
-        if let Some(survey) = survey {
-            self.reclaim.surveyed(sstable, survey);
+    /// A measurement of `sstable` has ended, possibly without a usable result.
+    pub fn measured(&mut self, sstable: u64, measurement: Option<Measurement>) {
+        // Measurements need not end while writes continue, so the next pick finds a new budget.
+        self.budget = None;
+        if let Some(measurement) = measurement {
+            self.reclaim.measured(sstable, measurement);
         }
     }
 
-    /// A job has written its sstables, so the disk has room.
+    /// A job has written its sstables, so the disk has space.
     pub const fn built(&mut self) {
         self.backoff.reset();
-        self.room = None;
+        self.budget = None;
     }
 
     /// The edit of `pick` is durable.
     pub fn installed(&mut self, cx: &Context, pick: &Pick) {
-        self.reclaim.forget_room();
+        self.reclaim.reset_budget();
         self.version_changed(cx);
         if !pick.moves {
             self.avoided.retain(|number, _| pick.inputs().all(|t| t.meta.number != *number));
         }
     }
 
-    /// A rewrite of `live_bytes` has failed. Only smaller ones are tried until there is more room.
+    /// A rewrite of `live_bytes` has failed. Only smaller ones are tried until more space is free.
     pub fn limit_rewrites(&mut self, cx: &Context, live_bytes: u64, fault: &Fault) {
-        let room = match fault {
-            Fault::NoRoom { free, .. } => {
-                let spare = self.spare_bytes(cx, Some(free / 2));
-                free.saturating_sub(spare).min(live_bytes - 1)
+        let budget = match fault {
+            Fault::NoSpace { free, .. } => {
+                let headroom = self.headroom_bytes(cx, Some(free / 2));
+                free.saturating_sub(headroom).min(live_bytes - 1)
             }
             Fault::Output(_) => 0,
             Fault::Input(_) | Fault::Cancelled => return,
         };
-        self.reclaim.limit_room(room);
+        self.reclaim.limit_budget(budget);
     }
 
     /// Rewinds a manual compaction to the sstables of `pick`, which was not completed.
@@ -325,28 +325,28 @@ impl Picker {
 
     /// A job needed more space than is free. Returns the time of the next attempt, or `None` if a
     /// smaller compaction can be tried at once.
-    pub fn lacked_room(
+    pub fn lacked_space(
         &mut self,
         cx: &Context,
         needed: u64,
         free: u64,
         now: Nanos,
     ) -> Option<Nanos> {
-        if self.room.take().is_some() {
+        if self.budget.take().is_some() {
             // The disk has filled up since the pick.
-            return Some(self.wait_for_room(now));
+            return Some(self.wait_for_space(now));
         }
 
         log::info!(
             "compaction: not enough disk space, looking for a smaller one bytes={needed} free_bytes={free}"
         );
-        self.room = Some(free.saturating_sub(cx.options.compaction.table_bytes / 16));
+        self.budget = Some(free.saturating_sub(cx.options.compaction.table_bytes / 16));
         self.settled = false;
         None
     }
 
-    /// The disk has no room for any compaction. Returns the time of the next attempt.
-    pub fn wait_for_room(&mut self, now: Nanos) -> Nanos {
+    /// The disk has no space for any compaction. Returns the time of the next attempt.
+    pub fn wait_for_space(&mut self, now: Nanos) -> Nanos {
         let delay = self.backoff.next_ns();
         let retry_ms = delay / 1_000_000;
         log::warn!(

@@ -1,4 +1,4 @@
-//! What to compact next: `CompactionPolicy`, and its only implementation, `Leveled`.
+//! What to compact next: leveled compaction, in which each level passes its excess to a deeper one.
 //!
 //! Each flush adds an sstable to level 0. These sstables may overlap, so a read may have to search
 //! all of them. Within each of the levels 1 to 6, sstables do not overlap. A compaction merges
@@ -49,7 +49,7 @@
 //! that triggers it. A backlog of hundreds of sstables is therefore compacted in bounded steps.
 //!
 //! # Short of space
-//! When the disk has no room for a pick, the free space limits the next picks. Rewrites that drop
+//! When the disk has no space for a pick, the free space limits the next picks. Rewrites that drop
 //! data come first, then whatever fits from the levels that are due. If level 0 overlaps too much
 //! of the base level, it is compacted into the empty level above the base level. That needs only as
 //! much space as level 0. Each output overlaps only a few sstables below, so it can later be
@@ -62,7 +62,7 @@
 //! I/O. Sstables in which range deletes hide all entries from all readers are *dropped* in the same
 //! way. This comes before all other picks, and needs almost no space.
 //!
-//! A policy is deterministic: the same [`View`] yields the same pick.
+//! The policy is deterministic: the same [`View`] yields the same pick.
 
 mod small_tables;
 
@@ -72,8 +72,6 @@ use crate::manifest::version::{LiveTable, Tables, Version};
 use crate::space::owned_keys::OwnedKeys;
 use beachdb_base::SequenceNumber;
 use std::collections::BTreeMap;
-use std::fmt;
-use std::ops::Range;
 use std::sync::Arc;
 
 /// The ratio of a level's target size to that of the level above.
@@ -165,6 +163,11 @@ pub(crate) struct Pick {
 }
 
 impl Pick {
+    /// The merge of these sstables of `level` into the same level.
+    pub const fn in_place(reason: Reason, level: u8, upper: Vec<Arc<LiveTable>>) -> Self {
+        Self { reason, level, output: level, upper, lower: Vec::new(), moves: false, drops: false }
+    }
+
     /// All input sstables.
     pub fn inputs(&self) -> impl Iterator<Item = &Arc<LiveTable>> {
         self.upper.iter().chain(&self.lower)
@@ -183,7 +186,7 @@ impl Pick {
     }
 }
 
-/// The engine state from which a policy picks.
+/// The engine state from which the policy picks.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// The sstables.
@@ -200,23 +203,15 @@ pub struct View<'a> {
     pub range_deletes: &'a RangeDeletes,
     /// Sstables that cannot be read, by number: they are left alone.
     pub avoided: &'a BTreeMap<u64, super::Avoided>,
-    /// Most bytes that a compaction may write; `None` = the disk has room for all of them.
-    pub room: Option<u64>,
+    /// Most bytes that a compaction may write; `None` = the disk has space for all of them.
+    pub budget: Option<u64>,
     /// Whether the database has had no writes recently.
     pub quiet: bool,
     /// The number of consecutive attempts that ran out of disk space.
     pub tries: u32,
 }
 
-/// Decides what is compacted next.
-pub(crate) trait CompactionPolicy: Send + Sync + fmt::Debug {
-    /// Sizes, targets, scores, and debt of `version`.
-    fn shape(&self, version: &Version, options: &CompactionOptions) -> Shape;
-    /// The next compaction, or `None` if none is due.
-    fn pick(&self, view: &View<'_>) -> Option<Pick>;
-}
-
-/// One level as a policy sees it.
+/// One level as the policy sees it.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct LevelShape {
     /// Sstables.
@@ -229,7 +224,7 @@ pub struct LevelShape {
     pub score: f64,
 }
 
-/// All levels as a policy sees them.
+/// All levels as the policy sees them.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Shape {
     /// By level.
@@ -242,13 +237,10 @@ pub struct Shape {
     pub entries: u64,
 }
 
-/// Leveled compaction: each level has a target size, and passes its excess to a deeper level.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Leveled;
-
-impl CompactionPolicy for Leveled {
-    fn shape(&self, version: &Version, options: &CompactionOptions) -> Shape {
-        let mut shape = Shape::default();
+impl Shape {
+    /// The sizes, targets, scores, and debt of `version`.
+    pub(crate) fn of(version: &Version, options: &CompactionOptions) -> Self {
+        let mut shape = Self::default();
         for (number, level) in (0u8..).zip(&mut shape.levels) {
             let sstables = version.level(number);
             level.tables = sstables.len();
@@ -293,40 +285,6 @@ impl CompactionPolicy for Leveled {
 
         shape.debt = debt(&shape);
         shape
-    }
-
-    fn pick(&self, view: &View<'_>) -> Option<Pick> {
-        // When disk space is short, prefer the compactions that free some.
-        if view.room.is_some() {
-            return view
-                .pick_for_tombstones()
-                .or_else(|| view.pick_for_released_versions())
-                .or_else(|| view.pick_for_range_deletes())
-                .or_else(|| self.pick_by_score(view));
-        }
-
-        self.pick_by_score(view)
-            .or_else(|| view.pick_for_tombstones())
-            .or_else(|| view.pick_for_released_versions())
-            .or_else(|| view.pick_for_range_deletes())
-            .or_else(|| view.for_readers())
-            .or_else(|| small_tables::pick(view))
-    }
-}
-
-impl Leveled {
-    /// Picks from the level with the highest score of 1 or more.
-    #[allow(clippy::unused_self, reason = "a part of the policy")]
-    fn pick_by_score(&self, view: &View<'_>) -> Option<Pick> {
-        let score = |level: &u8| view.shape.levels[usize::from(*level)].score;
-        let mut due: Vec<u8> = (0..BOTTOM).filter(|level| score(level) >= 1.0).collect();
-        due.sort_by(|a, b| score(b).total_cmp(&score(a)));
-
-        // An unreadable sstable or a lack of space can block a level. Then try the next one.
-        due.into_iter().find_map(|level| match level {
-            0 => view.due_level_0(),
-            level => view.least_overlap(level),
-        })
     }
 }
 
@@ -390,17 +348,52 @@ pub(super) fn debt(shape: &Shape) -> u64 {
 }
 
 impl View<'_> {
+    /// The next compaction, or `None` if none is due.
+    pub(crate) fn pick(&self) -> Option<Pick> {
+        let for_space = || {
+            self.pick_for_tombstones()
+                .or_else(|| self.pick_for_released_versions())
+                .or_else(|| self.pick_for_range_deletes())
+        };
+
+        // When disk space is short, prefer the compactions that free some.
+        if self.budget.is_some() {
+            return for_space().or_else(|| self.pick_by_score());
+        }
+        self.pick_by_score()
+            .or_else(for_space)
+            .or_else(|| self.for_readers())
+            .or_else(|| small_tables::pick(self))
+    }
+
+    /// Picks from the level with the highest score of 1 or more.
+    fn pick_by_score(&self) -> Option<Pick> {
+        let score = |level: &u8| self.shape.levels[usize::from(*level)].score;
+        let mut due: Vec<u8> = (0..BOTTOM).filter(|level| score(level) >= 1.0).collect();
+        due.sort_by(|a, b| score(b).total_cmp(&score(a)));
+
+        // An unreadable sstable or a lack of space can block a level. Then try the next one.
+        due.into_iter().find_map(|level| match level {
+            0 => self.due_level_0(),
+            level => self.least_overlap(level),
+        })
+    }
+
     pub(super) fn is_avoided(&self, sstable: &LiveTable) -> bool {
         self.avoided.contains_key(&sstable.meta.number)
     }
 
-    /// The indexes of the sstables of `level` that overlap `from..=to`.
-    fn overlapping(&self, level: u8, from: &[u8], to: &[u8]) -> Range<usize> {
+    /// The sstables of `level` that overlap `from..=to`.
+    fn overlapping(&self, level: u8, from: &[u8], to: &[u8]) -> &[Arc<LiveTable>] {
         debug_assert!(level > 0, "level 0 is not sorted by key");
         let sstables = self.version.level(level);
-        let start = sstables.partition_point(|t| t.meta.largest_key.as_slice() < from);
-        let len = sstables[start..].partition_point(|t| t.meta.smallest_key.as_slice() <= to);
-        start..start + len
+        let rest = &sstables[sstables.partition_point(|t| t.meta.largest_key.as_slice() < from)..];
+        &rest[..rest.partition_point(|t| t.meta.smallest_key.as_slice() <= to)]
+    }
+
+    /// The sstables of `level` that overlap `sstable`.
+    fn below(&self, sstable: &LiveTable, level: u8) -> &[Arc<LiveTable>] {
+        self.overlapping(level, &sstable.meta.smallest_key, &sstable.meta.largest_key)
     }
 
     /// Picks the oldest sstables of level 0 for a compaction into the base level.
@@ -415,8 +408,7 @@ impl View<'_> {
         let from = upper.iter().map(|t| &t.meta.smallest_key).min()?;
         let to = upper.iter().map(|t| &t.meta.largest_key).max()?;
         let output = self.shape.base;
-        let range = self.overlapping(output, from, to);
-        let lower = self.version.level(output)[range].to_vec();
+        let lower = self.overlapping(output, from, to);
         if lower.iter().any(|t| self.is_avoided(t)) {
             return None;
         }
@@ -426,14 +418,12 @@ impl View<'_> {
         by_key.sort_by(|a, b| a.smallest_key.cmp(&b.smallest_key));
         let disjoint = by_key.windows(2).all(|pair| pair[0].largest_key < pair[1].smallest_key);
         let fits = upper.iter().all(|t| self.may_move(t, output));
-        let clear_of_base = upper.iter().all(|t| {
-            self.overlapping(output, &t.meta.smallest_key, &t.meta.largest_key).is_empty()
-        });
+        let clear_of_base = upper.iter().all(|t| self.below(t, output).is_empty());
         let moves = may_move && disjoint && clear_of_base && fits;
 
-        let lower = if moves { Vec::new() } else { lower };
+        let lower = if moves { Vec::new() } else { lower.to_vec() };
         let pick = Pick { reason, level: 0, output, upper, lower, moves, drops: false };
-        if self.has_room(&pick) { Some(pick) } else { self.level_0_above(pick) }
+        if self.fits_budget(&pick) { Some(pick) } else { self.level_0_above(pick) }
     }
 
     /// Like [`View::level_0`], but it rewrites no large level for a small level 0.
@@ -463,7 +453,7 @@ impl View<'_> {
         let mut count = 0;
         for sstable in pick.upper.iter().rev() {
             bytes += sstable.meta.bytes;
-            if self.room.is_some_and(|room| bytes > room) {
+            if self.budget.is_some_and(|budget| bytes > budget) {
                 break;
             }
             count += 1;
@@ -476,9 +466,9 @@ impl View<'_> {
         Some(Pick { output, upper, lower: Vec::new(), moves: false, ..pick })
     }
 
-    /// Whether the disk has room for the outputs of `pick`.
-    pub(super) fn has_room(&self, pick: &Pick) -> bool {
-        pick.moves || self.room.is_none_or(|room| pick.bytes() <= room)
+    /// Whether the disk has space for the outputs of `pick`.
+    pub(super) fn fits_budget(&self, pick: &Pick) -> bool {
+        pick.moves || self.budget.is_none_or(|budget| pick.bytes() <= budget)
     }
 
     /// Picks the sstables that are cheapest to push down from a level that exceeds its target.
@@ -487,14 +477,12 @@ impl View<'_> {
         let shape = &self.shape.levels[usize::from(level)];
         let excess = shape.bytes.saturating_sub(shape.target).max(1);
         let upper = self.version.level(level);
-        let lower = self.version.level(level + 1);
 
         let mut best: Option<(u64, usize)> = None;
         let mut movable = Vec::new();
         let mut movable_bytes = 0;
         for (at, sstable) in upper.iter().enumerate().filter(|(_, t)| !self.is_avoided(t)) {
-            let below =
-                self.overlapping(level + 1, &sstable.meta.smallest_key, &sstable.meta.largest_key);
+            let below = self.below(sstable, level + 1);
 
             // An sstable that overlaps nothing moves for free. Collect enough to remove the excess.
             if below.is_empty() && self.may_move(sstable, level + 1) {
@@ -506,11 +494,11 @@ impl View<'_> {
             }
 
             // Consider a merge only if nothing can move, and if its inputs are readable and fit.
-            if !movable.is_empty() || lower[below.clone()].iter().any(|t| self.is_avoided(t)) {
+            if !movable.is_empty() || below.iter().any(|t| self.is_avoided(t)) {
                 continue;
             }
-            let overlap = total_bytes(&lower[below]);
-            if self.room.is_some_and(|room| overlap + sstable.meta.bytes > room) {
+            let overlap = total_bytes(below);
+            if self.budget.is_some_and(|budget| overlap + sstable.meta.bytes > budget) {
                 continue;
             }
 
@@ -522,15 +510,8 @@ impl View<'_> {
         }
 
         if !movable.is_empty() {
-            return Some(Pick {
-                reason: Reason::Score,
-                level,
-                output: level + 1,
-                upper: movable,
-                lower: Vec::new(),
-                moves: true,
-                drops: false,
-            });
+            let pick = Pick::in_place(Reason::Score, level, movable);
+            return Some(Pick { output: level + 1, moves: true, ..pick });
         }
         let (_, at) = best?;
         Some(self.down(level, at, Reason::Score))
@@ -541,7 +522,7 @@ impl View<'_> {
         debug_assert!((1..BOTTOM).contains(&level));
         let sstables = self.version.level(level);
         let meta = &sstables[at].meta;
-        let below = self.overlapping(level + 1, &meta.smallest_key, &meta.largest_key);
+        let below = self.below(&sstables[at], level + 1);
 
         // Include the following sstables for as long as they add no input from the next level.
         let mut end = at + 1;
@@ -550,11 +531,11 @@ impl View<'_> {
             && !below.is_empty()
             && !self.is_avoided(next)
             && bytes + next.meta.bytes <= 4 * self.options.table_bytes
-            && self.room.is_none()
+            && self.budget.is_none()
         {
             // Check the gap between the sstables too, because the output will span it.
             let all = self.overlapping(level + 1, &meta.smallest_key, &next.meta.largest_key);
-            if all != below {
+            if all.len() > below.len() {
                 break;
             }
             bytes += next.meta.bytes;
@@ -562,21 +543,13 @@ impl View<'_> {
         }
 
         let moves = below.is_empty() && self.may_move(&sstables[at], level + 1);
-        Pick {
-            reason,
-            level,
-            output: level + 1,
-            upper: sstables[at..end].to_vec(),
-            lower: self.version.level(level + 1)[below].to_vec(),
-            moves,
-            drops: false,
-        }
+        let pick = Pick::in_place(reason, level, sstables[at..end].to_vec());
+        Pick { output: level + 1, lower: below.to_vec(), moves, ..pick }
     }
 
     /// Rewrites sstable `at` of the bottom level.
     pub(super) fn rewrite(&self, level: u8, at: usize, reason: Reason) -> Pick {
-        let upper = vec![Arc::clone(&self.version.level(level)[at])];
-        Pick { reason, level, output: level, upper, lower: Vec::new(), moves: false, drops: false }
+        Pick::in_place(reason, level, vec![Arc::clone(&self.version.level(level)[at])])
     }
 
     /// Whether the sstable may move to `output`: it must not overlap too much of the level below.
@@ -584,9 +557,7 @@ impl View<'_> {
         if output >= BOTTOM {
             return true;
         }
-        let range =
-            self.overlapping(output + 1, &sstable.meta.smallest_key, &sstable.meta.largest_key);
-        let overlap = total_bytes(&self.version.level(output + 1)[range]);
+        let overlap = total_bytes(self.below(sstable, output + 1));
         overlap <= MAX_GRANDPARENT_TABLES * self.options.table_bytes.max(sstable.meta.bytes)
     }
 
@@ -646,7 +617,7 @@ impl View<'_> {
                 continue;
             }
             let pick = self.rewrite(BOTTOM, at, Reason::Released);
-            if self.has_room(&pick) {
+            if self.fits_budget(&pick) {
                 return Some(pick);
             }
         }
@@ -669,13 +640,8 @@ impl View<'_> {
             let upper: Vec<_> = sstables.take(MAX_COVERED_TABLES).cloned().collect();
             if !upper.is_empty() {
                 return Some(Pick {
-                    reason: Reason::RangeDelete,
-                    level,
-                    output: level,
-                    upper,
-                    lower: Vec::new(),
-                    moves: false,
                     drops: true,
+                    ..Pick::in_place(Reason::RangeDelete, level, upper)
                 });
             }
         }
@@ -701,12 +667,7 @@ impl View<'_> {
             let Some((at, _)) = found else { continue };
 
             // A move would keep the hidden entries, so the sstable is always rewritten.
-            let reason = Reason::RangeDelete;
-            return match level {
-                0 => self.level_0(reason, false),
-                BOTTOM => Some(self.rewrite(level, at, reason)),
-                _ => Some(Pick { moves: false, ..self.down(level, at, reason) }),
-            };
+            return self.merge_of(level, at, Reason::RangeDelete);
         }
         None
     }
@@ -723,17 +684,19 @@ impl View<'_> {
         self.level_0(Reason::Quiet, true)
     }
 
+    /// The compaction that rewrites sstable `at` of `level`, instead of moving it.
+    fn merge_of(&self, level: u8, at: usize, reason: Reason) -> Option<Pick> {
+        match level {
+            0 => self.level_0(reason, false),
+            BOTTOM => Some(self.rewrite(level, at, reason)),
+            _ => Some(Pick { moves: false, ..self.down(level, at, reason) }),
+        }
+    }
+
     /// Whether the disk has enough space to rewrite this sstable.
     fn fits(&self, level: u8, at: usize, reason: Reason) -> bool {
-        if self.room.is_none() {
-            return true;
-        }
-        let pick = match level {
-            0 => return self.level_0(reason, false).is_some(),
-            BOTTOM => self.rewrite(level, at, reason),
-            _ => Pick { moves: false, ..self.down(level, at, reason) },
-        };
-        self.has_room(&pick)
+        self.budget.is_none()
+            || self.merge_of(level, at, reason).is_some_and(|pick| self.fits_budget(&pick))
     }
 
     /// The readable sstables that may hide versions in the inputs of `pick`, as runs sorted by key.
@@ -765,9 +728,8 @@ impl View<'_> {
             }),
             BOTTOM => true,
             _ => {
-                let meta = &self.version.level(level)[at].meta;
-                let range = self.overlapping(level + 1, &meta.smallest_key, &meta.largest_key);
-                !self.version.level(level + 1)[range].iter().any(|t| self.is_avoided(t))
+                let below = self.below(&self.version.level(level)[at], level + 1);
+                !below.iter().any(|t| self.is_avoided(t))
             }
         }
     }

@@ -132,7 +132,7 @@ impl Pressure {
 }
 
 /// By how much level 0 and the debt exceed the thresholds at which delays begin.
-pub(super) fn felt(shape: &Shape, options: &CompactionOptions) -> (usize, u64) {
+pub(super) fn excess(shape: &Shape, options: &CompactionOptions) -> (usize, u64) {
     let sstables = (L0.0 * options.l0_tables.max(1) as f64) as usize;
     let debt = (DEBT.0 * options.base_bytes.max(1) as f64) as u64;
     (shape.levels[0].tables.saturating_sub(sstables), shape.debt.saturating_sub(debt))

@@ -1,26 +1,26 @@
 //! [`Reclaim`]: frees the space of hidden versions, even if the disk is nearly full.
 //!
-//! The [policy](super::policy) knows only the sizes of sstables. It needs room for all inputs of a
-//! compaction, and does not know which of their versions are hidden. So the engine measures them:
+//! The [policy](super::policy) knows only the sizes of sstables. It needs space for all inputs of
+//! a compaction, and does not know which of their versions are hidden. So the engine measures them:
 //!
 //! ```text
-//!  survey: read a table beside the newer ones ─┬─ nothing is live ──▶ an edit drops it
-//!                                              ├─ a part is hidden ─▶ it is written without it
-//!                                              └─ nearly all is live ▶ it stays
+//!  read an sstable beside the newer ones ─┬─ nothing is live ──▶ an edit drops it
+//!                                         ├─ a part is hidden ─▶ it is written without it
+//!                                         └─ nearly all is live ▶ it stays
 //! ```
 //!
-//! A rewrite needs room only for the live part of one sstable. An sstable of level 0 cannot be
+//! A rewrite needs space only for the live part of one sstable. An sstable of level 0 cannot be
 //! rewritten in place, because its file number determines its age. The oldest sstables of level 0
 //! move down instead.
 //!
-//! While there is enough space, the [census](crate::space::census) replaces the surveys, and only a
-//! large gain is worth a rewrite.
+//! While there is enough space, the [census](crate::space::census) replaces these measurements.
+//! Only a large gain is worth a rewrite.
 //!
 //! Invariants:
-//! - A version that is hidden at a horizon is hidden at every later one. So a survey stays valid
-//!   while other sstables change, and never reports too little live data.
-//! - A *round* surveys each sstable once. The next round begins only after the horizon has risen,
-//!   so a full database that receives no writes does not repeat its surveys.
+//! - A version that is hidden at a horizon is hidden at every later one. So a measurement stays
+//!   valid while other sstables change, and never reports too little live data.
+//! - A *round* measures each sstable once. The next round begins only after the horizon has risen,
+//!   so a full database that receives no writes does not repeat its measurements.
 
 use super::policy::{Pick, Reason, View};
 use crate::manifest::version::LiveTable;
@@ -39,7 +39,7 @@ const TABLE_SHARE: u64 = 64;
 
 /// The result of reading one sstable beside the newer ones.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Survey {
+pub(crate) struct Measurement {
     pub horizon: SequenceNumber,
     /// The estimated size of the sstable without its hidden versions; 0 only if all are hidden.
     pub live_bytes: u64,
@@ -49,44 +49,44 @@ pub(crate) struct Survey {
 pub(super) enum Task {
     /// A compaction that may write as much as it reads.
     Compact(Pick),
-    /// The survey of the pick's only sstable.
-    Survey(Pick),
+    /// The measurement of the pick's only sstable.
+    Measure(Pick),
     /// A compaction that also omits what newer sstables hide, and writes about `live_bytes`.
     Rewrite { pick: Pick, live_bytes: u64 },
 }
 
-/// The surveys of the sstables, and the choice of the next task that frees space.
+/// The measurements of the sstables, and the choice of the next task that frees space.
 #[derive(Debug, Default)]
 pub(super) struct Reclaim {
     /// By file number.
-    surveys: BTreeMap<u64, Survey>,
+    measurements: BTreeMap<u64, Measurement>,
     /// The horizon at which the present round began.
     round: SequenceNumber,
-    /// The most that a rewrite may write, after one has found no room.
-    room: Option<u64>,
+    /// The most that a rewrite may write, after one has found no space.
+    budget: Option<u64>,
 }
 
 impl Reclaim {
-    pub fn surveyed(&mut self, sstable: u64, survey: Survey) {
-        self.surveys.insert(sstable, survey);
+    pub fn measured(&mut self, sstable: u64, measurement: Measurement) {
+        self.measurements.insert(sstable, measurement);
     }
 
     /// A rewrite has failed. The next ones write at most `bytes`.
-    pub const fn limit_room(&mut self, bytes: u64) {
-        self.room = Some(bytes);
+    pub const fn limit_budget(&mut self, bytes: u64) {
+        self.budget = Some(bytes);
     }
 
     /// The free space may have grown.
-    pub const fn forget_room(&mut self) {
-        self.room = None;
+    pub const fn reset_budget(&mut self) {
+        self.budget = None;
     }
 
-    /// The next task; `None` if no space can be freed at this horizon with the room there is.
+    /// The next task; `None` if no space can be freed at this horizon within the budget.
     pub fn next_task(&mut self, view: &View<'_>) -> Option<Task> {
         if let Some(task) = self.in_place(view) {
             return Some(task);
         }
-        // Level 0 waits for all of its surveys, so that one step takes many sstables.
+        // Level 0 waits for all of its measurements, so that one step takes many sstables.
         let due = self.due(view);
         if due.is_none_or(|sstable| sstable.meta.level > 0)
             && let Some(task) = self.level_0(view)
@@ -97,7 +97,7 @@ impl Reclaim {
             self.begin_round(view);
             self.due(view)
         });
-        due.map(|sstable| Task::Survey(alone(sstable)))
+        due.map(|sstable| Task::Measure(alone(sstable)))
     }
 
     /// The task that frees the most garbage, if that is worth its writes.
@@ -127,31 +127,31 @@ impl Reclaim {
     fn begin_round(&mut self, view: &View<'_>) {
         self.round = view.horizon;
         let numbers = view.version.tables().map(|sstable| sstable.meta.number);
-        self.surveys = numbers.filter_map(|n| Some((n, *self.surveys.get(&n)?))).collect();
+        self.measurements =
+            numbers.filter_map(|n| Some((n, *self.measurements.get(&n)?))).collect();
     }
 
-    /// The next sstable to survey in this round, newest first.
+    /// The next sstable to measure in this round, newest first.
     fn due<'a>(&self, view: &View<'a>) -> Option<&'a Arc<LiveTable>> {
         let round = self.round.min(view.horizon);
         view.version.tables().find(|sstable| {
             sstable.meta.smallest_seq <= view.horizon.0
                 && !view.is_avoided(sstable)
-                && self.survey(view, sstable).is_none_or(|survey| survey.horizon < round)
+                && self.last_of(view, sstable).is_none_or(|it| it.horizon < round)
         })
     }
 
-    /// The last survey of an sstable, unless a newly pinned snapshot has lowered the horizon since
-    /// then.
-    fn survey(&self, view: &View<'_>, sstable: &LiveTable) -> Option<&Survey> {
-        self.surveys.get(&sstable.meta.number).filter(|survey| survey.horizon <= view.horizon)
+    /// The last measurement of an sstable, unless a new pin has lowered the horizon since then.
+    fn last_of(&self, view: &View<'_>, sstable: &LiveTable) -> Option<&Measurement> {
+        self.measurements.get(&sstable.meta.number).filter(|it| it.horizon <= view.horizon)
     }
 
     fn live_bytes(&self, view: &View<'_>, sstable: &LiveTable) -> u64 {
-        self.survey(view, sstable).map_or(sstable.meta.bytes, |survey| survey.live_bytes)
+        self.last_of(view, sstable).map_or(sstable.meta.bytes, |it| it.live_bytes)
     }
 
     fn fits(&self, bytes: u64) -> bool {
-        self.room.is_none_or(|room| bytes <= room)
+        self.budget.is_none_or(|budget| bytes <= budget)
     }
 
     /// Drops an sstable, or rewrites it in its level: the one with the least live data.
@@ -169,7 +169,7 @@ impl Reclaim {
         }
     }
 
-    /// Moves the oldest sstables of level 0 down, as many as there is room for.
+    /// Moves the oldest sstables of level 0 down, as many as fit the budget.
     fn level_0(&self, view: &View<'_>) -> Option<Task> {
         let live_of = |sstables: &[Arc<LiveTable>]| -> u64 {
             sstables.iter().map(|sstable| self.live_bytes(view, sstable)).sum()
@@ -180,7 +180,7 @@ impl Reclaim {
         if !is_gain(bytes, live) || bytes - live < view.options.table_bytes / GAIN_SHARE {
             return None;
         }
-        let mut pick = View { room: None, ..*view }.level_0(Reason::Released, false)?;
+        let mut pick = View { budget: None, ..*view }.level_0(Reason::Released, false)?;
         if pick.output > 1 && !self.fits(live_of(&pick.upper) + live_of(&pick.lower)) {
             // The level above the base level is empty.
             pick.output -= 1;
@@ -203,14 +203,5 @@ const fn is_gain(bytes: u64, live_bytes: u64) -> bool {
 
 /// The pick of one sstable that stays in its level.
 fn alone(sstable: &Arc<LiveTable>) -> Pick {
-    let level = sstable.meta.level;
-    Pick {
-        reason: Reason::Released,
-        level,
-        output: level,
-        upper: vec![Arc::clone(sstable)],
-        lower: Vec::new(),
-        moves: false,
-        drops: false,
-    }
+    Pick::in_place(Reason::Released, sstable.meta.level, vec![Arc::clone(sstable)])
 }

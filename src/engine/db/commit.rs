@@ -20,8 +20,8 @@
 //! Its writers have received `Unknown`. Its batches are applied when they are durable, before any
 //! later ones.
 
+mod admission;
 mod close;
-mod room;
 
 use super::{DbError, Effect, Inner, LogMarker, is_worth_a_flush};
 use crate::{Applied, EngineError, JobOutcome, Pressure};
@@ -78,6 +78,16 @@ struct State {
     stopped: Option<String>,
     /// Why the log could not be written, while a group waits for space.
     log_full: Option<String>,
+}
+
+impl State {
+    /// Fails after a fatal failure. `effect` is what that means for the caller.
+    fn check_running(&self, effect: Effect) -> Result<(), DbError> {
+        match &self.stopped {
+            Some(first) => Err(DbError::Stopped { first: first.clone(), effect }),
+            None => Ok(()),
+        }
+    }
 }
 
 struct Waiting {
@@ -237,9 +247,6 @@ impl Log {
     }
 }
 
-/// What a finished maintenance job of the log returns.
-struct LogMaintenance(MaintenanceDone);
-
 /// The right to write the log and to process completions. Dropping it lets another thread lead.
 pub(super) struct Lead<'a> {
     inner: &'a Inner,
@@ -290,9 +297,7 @@ impl Inner {
     pub(super) fn write(&self, batch: Vec<u8>, sync: bool) -> Result<Applied, DbError> {
         let mut state = self.commit.lock();
         self.check_open()?;
-        if let Some(first) = &state.stopped {
-            return Err(DbError::Stopped { first: first.clone(), effect: Effect::NotApplied });
-        }
+        state.check_running(Effect::NotApplied)?;
         let ticket = state.next_ticket;
         state.next_ticket += 1;
         state.queue.push_back(Waiting { ticket, batch, sync });
@@ -334,9 +339,7 @@ impl Inner {
         let effect = Effect::Unknown;
         let lead = self.lead();
         self.check_open()?;
-        if let Some(first) = self.commit.lock().stopped.clone() {
-            return Err(DbError::Stopped { first, effect });
-        }
+        self.commit.lock().check_running(effect)?;
         lead.check_directory();
         if let Some(reason) = self.directory().refusal() {
             return Err(DbError::NoSpace { reason, effect });
@@ -388,9 +391,7 @@ impl Inner {
                 let full = engine.read_only_reason().map(str::to_owned);
                 (engine.flushed_applied().0, engine.is_working(), full)
             };
-            if let Some(first) = self.commit.lock().stopped.clone() {
-                return Err(DbError::Stopped { first, effect: Effect::NotApplied });
-            }
+            self.commit.lock().check_running(Effect::NotApplied)?;
             if flushed >= target {
                 return Ok(());
             }
@@ -399,14 +400,6 @@ impl Inner {
             }
             self.env.jobs.wait(WAIT);
         }
-    }
-
-    /// See [`Db::compact`](super::Db::compact).
-    pub(super) fn compact(&self, start: &[u8], end: Option<&[u8]>) -> Result<(), DbError> {
-        self.check_open()?;
-        self.flush()?;
-        self.engine_mut().compact(start, end);
-        self.wait_for_compaction()
     }
 
     /// Waits until the requested compaction is done. Fails if the compaction, or the flush before
@@ -423,9 +416,7 @@ impl Inner {
             if !asked_for {
                 return Ok(());
             }
-            if let Some(first) = self.commit.lock().stopped.clone() {
-                return Err(DbError::Stopped { first, effect: Effect::NotApplied });
-            }
+            self.commit.lock().check_running(Effect::NotApplied)?;
             self.check_open()?;
             if waits && !busy {
                 let reason =
@@ -460,8 +451,8 @@ impl Lead<'_> {
     /// Writes, syncs, and applies a group, and whatever waited for space before it.
     fn commit(&self, mut group: Vec<Waiting>) -> Vec<(u64, Outcome)> {
         let mut outcomes = Vec::new();
-        let room = self.make_room(&mut group, &mut outcomes);
-        if let Err(failure) = room.and_then(|pressure| self.slow_down(&group, pressure)) {
+        let admitted = self.admit(&mut group, &mut outcomes);
+        if let Err(failure) = admitted.and_then(|pressure| self.slow_down(&group, pressure)) {
             outcomes.extend(failure.outcomes(&group));
             return outcomes;
         }
@@ -505,8 +496,8 @@ impl Lead<'_> {
         let job = log.writer.maintenance();
         drop(log);
         self.submit_maintenance(job);
-        // Room for range deletes may have come without a completion, when a pinned snapshot was
-        // dropped.
+        // Dropping a pinned snapshot may have freed capacity for range deletes, without a
+        // completion.
         if let Err(e) = if crowded { self.pump() } else { self.take_completions() } {
             // The group is durable and applied; the next writer receives the error.
             log::error!("db: background work failed error={:?}", e.to_string());
@@ -630,7 +621,7 @@ impl Lead<'_> {
             return Err(DbError::NoSpace { reason, effect: Effect::NotApplied });
         }
         self.take_completions()?;
-        self.look_at_space(0);
+        self.poll_space(0);
 
         // Without writers the memtable never fills, and the log would keep its deleted values.
         let mut engine = inner.engine_mut();
@@ -670,7 +661,7 @@ impl Lead<'_> {
 
     fn submit_maintenance(&self, job: Option<wal::MaintenanceJob>) {
         if let Some(job) = job {
-            let work = move || Box::new(LogMaintenance(job.run())) as JobOutput;
+            let work = move || Box::new(job.run()) as JobOutput;
             self.inner.env.jobs.submit(Lane::Maintenance, Box::new(work));
         }
     }
@@ -711,12 +702,12 @@ impl Lead<'_> {
                 self.submit_maintenance(job);
             }
             JobOutcome::NotMine(completion) => {
-                let Ok(done) = completion.output.downcast::<LogMaintenance>() else {
+                let Ok(done) = completion.output.downcast::<MaintenanceDone>() else {
                     log::error!("db: a completed job has no owner lane={}", completion.lane.name());
                     return Ok(());
                 };
                 let mut log = self.log();
-                match log.writer.maintenance_done(done.0) {
+                match log.writer.maintenance_done(*done) {
                     // A flush that finished during a log release could not start its own release.
                     Ok(()) => {
                         let through = self.inner.engine().releasable();

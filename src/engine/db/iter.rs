@@ -2,7 +2,7 @@
 
 use super::{DbError, Inner};
 use crate::ScanEntry;
-use crate::read::walk::{Stand, Walk};
+use crate::read::walk::{StepEnd, Walk};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX, prefix_end};
 use beachdb_base::limits::MAX_SNAPSHOTS;
 use beachdb_base::{KeyVersion, SequenceNumber};
@@ -87,7 +87,7 @@ impl Snapshot {
         // A snapshot that cannot be read pins nothing.
         let end = if self.pinned { end } else { Some(&[][..]) };
         let walk = self.inner.engine().walk(start, end, self.seq);
-        DbCursor { snapshot: self, walk, stand: Stand::End }
+        DbCursor { snapshot: self, walk, reached: StepEnd::End }
     }
 }
 
@@ -131,7 +131,7 @@ impl std::fmt::Debug for Snapshot {
 pub struct DbCursor {
     // Dropped before the snapshot that it reads.
     walk: Walk,
-    stand: Stand,
+    reached: StepEnd,
     snapshot: Snapshot,
 }
 
@@ -151,12 +151,12 @@ impl DbCursor {
 
     /// Continues the last move if it returned [`DbError::Incomplete`]. Otherwise it does nothing.
     pub fn go_on(&mut self) -> Result<(), DbError> {
-        if self.stand != Stand::Limit {
+        if self.reached != StepEnd::Limit {
             return Ok(());
         }
         self.ready()?;
-        let stand = self.walk.go_on()?;
-        self.settle(stand)
+        let reached = self.walk.go_on()?;
+        self.settle(reached)
     }
 
     /// Moves to the first entry.
@@ -172,9 +172,9 @@ impl DbCursor {
     /// Moves to the first entry at or after `key`.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), DbError> {
         self.ready()?;
-        self.walk.aim(&self.snapshot.inner.engine(), key);
-        let stand = self.walk.go()?;
-        self.settle(stand)
+        self.walk.prepare_seek(&self.snapshot.inner.engine(), key);
+        let reached = self.walk.run()?;
+        self.settle(reached)
     }
 
     /// Moves to the last entry at or before `key`.
@@ -187,9 +187,9 @@ impl DbCursor {
 
     fn seek_before(&mut self, end: Option<&[u8]>) -> Result<(), DbError> {
         self.ready()?;
-        self.walk.aim_before(&self.snapshot.inner.engine(), end);
-        let stand = self.walk.go()?;
-        self.settle(stand)
+        self.walk.prepare_seek_before(&self.snapshot.inner.engine(), end);
+        let reached = self.walk.run()?;
+        self.settle(reached)
     }
 
     /// Moves to the next entry. Does nothing without a position.
@@ -210,11 +210,11 @@ impl DbCursor {
         if !self.valid() {
             return Ok(());
         }
-        self.stand = Stand::End;
+        self.reached = StepEnd::End;
         self.snapshot.inner.check_open()?;
         if self.walk.is_back() == back {
-            let stand = self.walk.step()?;
-            return self.settle(stand);
+            let reached = self.walk.step()?;
+            return self.settle(reached);
         }
         let mut here = self.walk.visible().key().to_vec();
         if back {
@@ -225,25 +225,25 @@ impl DbCursor {
     }
 
     fn ready(&mut self) -> Result<(), DbError> {
-        self.stand = Stand::End;
+        self.reached = StepEnd::End;
         self.snapshot.check()?;
         self.snapshot.inner.pump_if_due();
         Ok(())
     }
 
     #[inline]
-    fn settle(&mut self, mut stand: Stand) -> Result<(), DbError> {
-        while stand == Stand::Renew {
+    fn settle(&mut self, mut reached: StepEnd) -> Result<(), DbError> {
+        while reached == StepEnd::Renew {
             self.ready()?;
             self.walk.renew(&self.snapshot.inner.engine());
-            stand = self.walk.go()?;
+            reached = self.walk.run()?;
         }
-        self.stand = stand;
+        self.reached = reached;
         if self.snapshot.inner.may_have_internal_rows && self.key().starts_with(RESERVED_KEY_PREFIX)
         {
             return self.pass_internal_rows();
         }
-        if stand == Stand::Limit { Err(DbError::Incomplete) } else { Ok(()) }
+        if reached == StepEnd::Limit { Err(DbError::Incomplete) } else { Ok(()) }
     }
 
     #[cold]
@@ -259,7 +259,7 @@ impl DbCursor {
     #[must_use]
     #[inline]
     pub const fn valid(&self) -> bool {
-        matches!(self.stand, Stand::Entry)
+        matches!(self.reached, StepEnd::Entry)
     }
 
     /// The key of the present entry; empty without a position.

@@ -564,7 +564,9 @@ impl Db {
     /// done. Other threads can read and write in the meantime. This call is never necessary,
     /// because compaction does the same automatically over time.
     pub fn compact(&self, start: Option<&[u8]>, end: Option<&[u8]>) -> Result<(), DbError> {
-        self.inner.compact(start.unwrap_or_default(), end)
+        self.inner.flush()?;
+        self.inner.engine_mut().compact(start.unwrap_or_default(), end);
+        self.inner.wait_for_compaction()
     }
 
     /// Creates a checkpoint: a copy of all earlier writes, at one sequence number, in the new
@@ -734,8 +736,7 @@ impl Inner {
     fn pressure(&self) -> (bool, Pressure) {
         let engine = self.engine();
         let pressure = engine.pressure();
-        let is_stalled = engine.room_at(pressure) == WriteRoom::Stalled;
-        (is_stalled || engine.read_only_reason().is_some(), pressure)
+        (engine.is_stalled_at(pressure) || engine.read_only_reason().is_some(), pressure)
     }
 
     fn is_stalled(&self) -> bool {

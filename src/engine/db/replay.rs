@@ -23,7 +23,7 @@ pub(super) fn replay(
         wal::open(&env.disk, wal::Options { needed_from, ..options }, &mut |record| {
             if fault.is_none() {
                 fault = replay_one(engine, &record).err();
-                if let Err(e) = make_room(env, engine, &mut waits) {
+                if let Err(e) = wait_while_full(env, engine, &mut waits) {
                     failure = Some(e);
                 }
             }
@@ -71,7 +71,7 @@ pub(super) fn replay_one(engine: &mut Engine, record: &wal::Record<'_>) -> Resul
 /// Waits for flushes while the memtables are full, so that replaying a long log needs no more
 /// memory than writing it did. On a full disk, after an error, and after `waits` waits without
 /// progress, the replay continues in memory.
-pub(super) fn make_room(
+pub(super) fn wait_while_full(
     env: &Env,
     engine: &mut Engine,
     waits: &mut usize,

@@ -5,7 +5,7 @@
 //! applied. After a crash, the log is either still refused or completely replaced.
 
 use super::log_marker::{LogMarker, segment_ids};
-use super::replay::{make_room, replay_one, wait_for_flush};
+use super::replay::{replay_one, wait_for_flush, wait_while_full};
 use super::{DbError, DbOptions, ENGINE_DIR, Effect, LOG_DIR, commit, read_only};
 use crate::Engine;
 use beachdb_env::{Env, OpenMode};
@@ -70,7 +70,7 @@ fn replay_remains(
     while let Ok(record) = reader.next_record()? {
         if record.kind == RecordKind::Data && record.index == engine.applied().0.next().0 {
             replay_one(engine, &record)?;
-            make_room(env, engine, waits)?;
+            wait_while_full(env, engine, waits)?;
         }
     }
     Ok(())

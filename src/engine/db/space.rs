@@ -8,13 +8,13 @@ use beachdb_base::Nanos;
 use beachdb_env::{Env, Reserve};
 use std::path::PathBuf;
 
-const LOOK_EVERY_NS: u64 = 1_000_000_000;
+const MEASURE_EVERY_NS: u64 = 1_000_000_000;
 
 /// Tracks whether an embedded database is short of disk space.
 pub(super) struct Space {
     dir: PathBuf,
     reserve: Reserve,
-    next_look: Nanos,
+    next_measurement: Nanos,
     /// Bytes that were written to the log since the last measurement.
     logged: u64,
 }
@@ -23,19 +23,19 @@ impl Space {
     /// Tracks the file system of `dir`. It does not measure the free space yet.
     pub const fn new(dir: PathBuf, reserve_bytes: u64) -> Self {
         let reserve = Reserve::new(reserve_bytes);
-        Self { dir, reserve, next_look: Nanos::ZERO, logged: 0 }
+        Self { dir, reserve, next_measurement: Nanos::ZERO, logged: 0 }
     }
 
     /// Measures the free space if it is time to, before `bytes` are written to the log. Returns
     /// whether it did. Blocks on the disk for a moment.
-    pub fn look(&mut self, env: &Env, bytes: u64) -> bool {
+    pub fn measure_if_due(&mut self, env: &Env, bytes: u64) -> bool {
         self.logged += bytes;
         let now = env.clock.now();
         let much = self.logged > self.reserve.bytes() / 8 && self.reserve.bytes() > 0;
-        if now < self.next_look && !much {
+        if now < self.next_measurement && !much {
             return false;
         }
-        self.next_look = now.plus(LOOK_EVERY_NS);
+        self.next_measurement = now.plus(MEASURE_EVERY_NS);
         self.logged = bytes;
         self.measure(env);
         true

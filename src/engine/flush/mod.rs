@@ -27,13 +27,13 @@ mod job;
 pub(super) use job::{BuildJob, Built, meta_of};
 
 use super::context::Context;
-use super::jobs::Output;
+use super::jobs::{Output, Written};
 use super::{EngineError, JobOutcome, RETRY_NS};
-use crate::manifest::edit::{RangeDelete, VersionEdit};
+use crate::manifest::edit::VersionEdit;
 use crate::manifest::version::LiveTable;
 use beachdb_base::limits::MAX_RANGE_DELETES;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_env::{JobId, Lane};
+use beachdb_env::Lane;
 use std::sync::Arc;
 
 /// The changes in memory that follow an edit.
@@ -53,10 +53,10 @@ enum Stage {
     #[default]
     Idle,
     /// The job builds the sstable, with this horizon.
-    Building(JobId, SequenceNumber),
+    Building(SequenceNumber),
     /// The sstable is complete, and its edit waits for the manifest.
     Built(Built, SequenceNumber),
-    Installing(JobId, Install),
+    Installing(Install),
     /// The disk was full. At this time, the edit is retried, or else the whole flush.
     Waiting(Nanos, Option<Install>),
     /// A sync or write failed, and the engine no longer flushes.
@@ -78,6 +78,11 @@ impl Flush {
 
     pub const fn is_building(&self) -> bool {
         matches!(self.0, Stage::Building(..))
+    }
+
+    /// Whether the flush's job has the manifest.
+    pub const fn is_installing(&self) -> bool {
+        matches!(self.0, Stage::Installing(_))
     }
 
     pub const fn has_failed(&self) -> bool {
@@ -120,7 +125,7 @@ impl Flush {
             return true;
         }
 
-        // A flush may make room for further range deletes.
+        // A flush may free capacity for further range deletes.
         let Some(first) = cx.memtables.active().range_deletes().first() else { return false };
         let may_go = cx.history.floor().is_none() || first.seq <= cx.horizon().0;
         may_go && cx.range_deletes.all().cost() >= MAX_RANGE_DELETES / 4 * 3
@@ -145,8 +150,8 @@ impl Flush {
         let build = BuildJob::new(cx, oldest, number);
         let horizon = build.horizon;
         cx.history.allow_drops(horizon);
-        let job = cx.jobs.submit(Lane::Flush, move || Output::Built(build.run()));
-        self.0 = Stage::Building(job, horizon);
+        cx.jobs.submit(Lane::Flush, move || Output::Built(build.run()));
+        self.0 = Stage::Building(horizon);
         true
     }
 
@@ -159,68 +164,71 @@ impl Flush {
 
         // The memtable ends at its own entry. Later entries are still only in the log.
         let oldest = cx.memtables.frozen().front().expect("a flush has a frozen memtable");
-        let claims_all = beachdb_base::planted!(FlushClaimsTooMuch);
-        let deletes = oldest.memtable.range_deletes().iter();
-        let edit = VersionEdit {
-            applied: Some(if claims_all { cx.memtables.applied() } else { oldest.applied }),
-            last_seq: Some(oldest.last_seq),
-            oldest_readable: cx.versions.readable_after(*dropped, *horizon),
-            added: sstable.iter().map(|t| t.meta.clone()).collect(),
-            range_deletes: deletes.map(|delete| RangeDelete::clone(delete)).collect(),
-            ..VersionEdit::default()
-        };
+        let mut edit = oldest.edit();
+        if beachdb_base::planted!(FlushClaimsTooMuch) {
+            edit.applied = Some(cx.memtables.applied());
+        }
+        edit.oldest_readable = cx.versions.readable_after(*dropped, *horizon);
+        edit.added.extend(sstable.iter().map(|t| t.meta.clone()));
 
         cx.counters.versions_dropped += *dropped;
-        let job = cx.write_edit(edit).expect("the engine's own edits fit its state");
-        self.0 = Stage::Installing(job, Install { sstable: sstable.take(), pops: true });
+        cx.write_edit(edit).expect("the engine's own edits fit its state");
+        self.0 = Stage::Installing(Install { sstable: sstable.take(), pops: true });
     }
 
     /// Submits an edit without a memtable. It forgets range deletes, or creates the manifest.
     pub fn write_empty_edit(&mut self, cx: &mut Context) {
         assert!(self.is_idle(), "one flush at a time");
-        let job = cx.write_edit(VersionEdit::default()).expect("an empty edit fits every state");
-        self.0 = Stage::Installing(job, Install::default());
+        cx.write_edit(VersionEdit::default()).expect("an empty edit fits every state");
+        self.0 = Stage::Installing(Install::default());
     }
 
-    /// Whether this is the result of the flush's job.
-    pub fn awaits(&self, id: JobId, output: &Output) -> bool {
-        match (&self.0, output) {
-            (Stage::Building(job, _), Output::Built(_))
-            | (Stage::Installing(job, _), Output::Written(_)) => *job == id,
-            _ => false,
+    /// Takes the result of a build that has run for `ns` nanoseconds.
+    pub fn built(
+        &mut self,
+        cx: &mut Context,
+        result: Result<Built, EngineError>,
+        ns: u64,
+        now: Nanos,
+    ) -> Result<(), EngineError> {
+        let Stage::Building(horizon) = self.0 else { unreachable!("the flush has a build job") };
+        cx.counters.note_build(ns);
+        match result {
+            Ok(built) => self.0 = Stage::Built(built, horizon),
+            Err(e) if e.may_build_again() => self.wait(cx, &e, None, now),
+            Err(e) => return Err(e),
+        }
+        Ok(())
+    }
+
+    /// Takes the result of the flush's edit.
+    pub fn written(
+        &mut self,
+        cx: &mut Context,
+        done: Written,
+        now: Nanos,
+    ) -> Result<JobOutcome, EngineError> {
+        let Stage::Installing(install) = std::mem::take(&mut self.0) else {
+            unreachable!("the flush has the manifest")
+        };
+        match cx.finish_edit(done, install.sstable.as_slice()) {
+            Ok(()) => Ok(install.finish(cx)),
+            Err(e) if e.is_disk_full() => {
+                self.wait(cx, &e, Some(install), now);
+                Ok(JobOutcome::Nothing)
+            }
+            Err(e) => Err(e),
         }
     }
 
-    /// Takes the result of a job that has run for `ns` nanoseconds.
-    pub fn job_done(
+    /// Makes the engine read-only until a retry succeeds.
+    fn wait(
         &mut self,
         cx: &mut Context,
-        output: Output,
-        ns: u64,
+        error: &EngineError,
+        install: Option<Install>,
         now: Nanos,
-    ) -> Result<JobOutcome, EngineError> {
-        let (error, install) = match (std::mem::take(&mut self.0), output) {
-            (Stage::Building(_, horizon), Output::Built(result)) => {
-                cx.counters.note_build(ns);
-                match result {
-                    Ok(built) => {
-                        self.0 = Stage::Built(built, horizon);
-                        return Ok(JobOutcome::Nothing);
-                    }
-                    Err(e) if e.may_build_again() => (e, None),
-                    Err(e) => return Err(e),
-                }
-            }
-            (Stage::Installing(_, install), Output::Written(done)) => {
-                match cx.finish_edit(done, install.sstable.as_slice()) {
-                    Ok(()) => return Ok(install.finish(cx)),
-                    Err(e) if e.is_disk_full() => (e, Some(install)),
-                    Err(e) => return Err(e),
-                }
-            }
-            _ => unreachable!("the flush awaits this job"),
-        };
-
+    ) {
         log::warn!(
             "flush: failed, the data stays in memory and in the log retry_ms=1000 error={:?}",
             error.to_string()
@@ -228,14 +236,14 @@ impl Flush {
         let what = if error.is_disk_full() { "the disk is full" } else { "no table can be built" };
         cx.read_only = Some(format!("{what}: {error}"));
         self.0 = Stage::Waiting(now.plus(RETRY_NS), install);
-        Ok(JobOutcome::Nothing)
     }
 
     /// Retries the step that a full disk has stopped.
     pub fn retry(&mut self, cx: &mut Context) {
         match std::mem::take(&mut self.0) {
             Stage::Waiting(_, Some(install)) => {
-                self.0 = Stage::Installing(cx.retry_edit(), install)
+                cx.retry_edit();
+                self.0 = Stage::Installing(install);
             }
             // The disk was full when the engine was opened. A manifest fits where no sstable does,
             // and allows the removal of sstables.

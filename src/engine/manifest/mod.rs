@@ -335,7 +335,7 @@ fn read_edit(
             why,
         )
     })?;
-    state.check_room().map_err(|found| {
+    state.check_limits().map_err(|found| {
         EngineError::corrupt(path, payload_at, "numbers within their limits", found)
     })?;
 
@@ -409,7 +409,7 @@ impl Manifest {
         let fits = edit.len() <= MAX_RECORD_BYTES;
         if !fits || self.grown_bytes() >= rotate_bytes {
             match self.rotate(change.rotate_number, &change.state) {
-                // The old manifest may still have room for one edit.
+                // The old manifest may still have space for one edit.
                 Err(e) if e.is_disk_full() && fits => {
                     log::warn!(
                         "manifest: the disk is full, continuing with the current manifest error={:?}",

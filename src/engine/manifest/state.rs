@@ -25,8 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Roughly the most bytes of a record that describe sstables. The rest has room for all live range
-/// deletes.
+/// Roughly the most bytes of a record that describe sstables. All live range deletes fit the rest.
 const SSTABLE_BYTES_IN_EDIT: usize = MAX_RECORD_BYTES / 3;
 
 /// The state that results from all edits of a manifest.
@@ -254,7 +253,7 @@ impl State {
 
     /// Checks that the numbers are far enough from overflow for the engine to increment them. A
     /// file may hold any value, but no state that BeachDB wrote reaches these limits.
-    pub fn check_room(&self) -> Result<(), String> {
+    pub fn check_limits(&self) -> Result<(), String> {
         for (what, found, max) in [
             ("applied index", self.applied.0.0, MAX_STORED_INDEX),
             ("applied term", self.applied.1.0, MAX_STORED_INDEX),
@@ -439,18 +438,18 @@ mod tests {
     }
 
     #[test]
-    fn numbers_without_room_are_told_from_the_largest_possible_ones() {
+    fn numbers_without_headroom_are_told_from_the_largest_possible_ones() {
         let most = State {
             applied: (LogIndex(MAX_STORED_INDEX), Term(MAX_STORED_INDEX)),
             last_seq: SequenceNumber(MAX_STORED_SEQ),
             next_file: MAX_FILE_NUMBER,
             ..State::default()
         };
-        most.check_room().unwrap();
+        most.check_limits().unwrap();
         let refused = |change: fn(&mut State)| {
             let mut state = most.clone();
             change(&mut state);
-            state.check_room().unwrap_err()
+            state.check_limits().unwrap_err()
         };
         assert!(refused(|s| s.applied.0.0 += 1).contains("applied index"));
         assert!(refused(|s| s.applied.1.0 = u64::MAX).contains("applied term"));

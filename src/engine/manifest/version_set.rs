@@ -18,7 +18,6 @@ use crate::manifest::state::State;
 use crate::manifest::version::{LiveTable, Version};
 use crate::manifest::{Change, Manifest};
 use beachdb_base::SequenceNumber;
-use beachdb_env::JobId;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -133,10 +132,10 @@ impl VersionSet {
     }
 
     /// Submits the job that makes the pending edit durable.
-    pub fn write(&mut self, jobs: &Jobs, rotate_bytes: u64) -> JobId {
+    pub fn write(&mut self, jobs: &Jobs, rotate_bytes: u64) {
         let manifest = self.manifest.take().expect("one write at a time");
         let change = self.pending.clone().expect("an edit is prepared");
-        jobs.write_manifest(manifest, move |manifest| manifest.install(&change, rotate_bytes))
+        jobs.write_manifest(manifest, move |manifest| manifest.install(&change, rotate_bytes));
     }
 
     /// Takes the result of [`VersionSet::write`]. `added` are the new sstables of the edit.
@@ -153,7 +152,7 @@ impl VersionSet {
     }
 
     /// Completes the state of a snapshot, and submits the job that writes it to a new manifest.
-    pub fn write_snapshot(&mut self, jobs: &Jobs, state: &mut Arc<State>) -> JobId {
+    pub fn write_snapshot(&mut self, jobs: &Jobs, state: &mut Arc<State>) {
         let number = self.take_numbers(1).start;
         let new = Arc::make_mut(state);
         new.next_file = self.next_file;
@@ -162,7 +161,7 @@ impl VersionSet {
 
         let manifest = self.manifest.take().expect("one write at a time");
         let state = Arc::clone(state);
-        jobs.write_manifest(manifest, move |manifest| manifest.rotate(number, &state))
+        jobs.write_manifest(manifest, move |manifest| manifest.rotate(number, &state));
     }
 
     /// Takes the manifest back from its job, and returns the job's result.

@@ -12,8 +12,8 @@
 //!   4 GiB, plus one large entry each.
 //! - Dropping the arena returns the pages of large chunks to the operating system. The allocator
 //!   might otherwise keep them: glibc can keep more than half of a memtable.
-//! - [`Arena::has_room`] reserves space for the largest legal batch and its internal rows; the
-//!   caller checks it before an insert.
+//! - [`Arena::is_at_capacity`] leaves headroom for the largest legal batch and its internal rows.
+//!   The caller checks it before an insert.
 
 use beachdb_base::limits::MAX_BATCH_BYTES;
 use beachdb_base::{prefetch, varint};
@@ -69,7 +69,7 @@ pub struct Arena {
 
 impl Arena {
     /// Writes an entry whose value is `header` followed by `value`. Panics if the arena is full, so
-    /// first check that there [is room](Self::has_room).
+    /// first check its [capacity](Self::is_at_capacity).
     #[inline]
     pub fn push(&mut self, key: &[u8], trailer: u64, header: &[u8], value: &[u8]) -> Loc {
         let value_len = header.len() + value.len();
@@ -97,7 +97,7 @@ impl Arena {
             return self.current;
         }
         let number = self.chunks.len();
-        assert!(number < MAX_CHUNKS, "memtable arena overflow: has_room was not asked");
+        assert!(number < MAX_CHUNKS, "memtable arena overflow: its capacity was not checked");
         let capacity = if own {
             bytes
         } else {
@@ -174,9 +174,9 @@ impl Arena {
         (0..3).for_each(|line| prefetch(chunk, start + 64 * line));
     }
 
-    /// Whether the largest batch fits, together with the same amount of internal rows.
-    pub fn has_room(&self) -> bool {
-        self.chunks.len() + 2 * CHUNKS_PER_BATCH <= MAX_CHUNKS
+    /// Whether the largest batch might not fit, together with the same amount of internal rows.
+    pub fn is_at_capacity(&self) -> bool {
+        self.chunks.len() + 2 * CHUNKS_PER_BATCH > MAX_CHUNKS
     }
 
     /// All memory reserved, used or not.
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_enough_for_the_worst_batches() {
+    fn capacity_is_enough_for_the_worst_batches() {
         // The worst for chunk numbers: entries just over half of the largest shared one, and just
         // over it.
         for value_len in

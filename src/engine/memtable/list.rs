@@ -20,7 +20,7 @@
 //! - A memtable is frozen only between two entries, so each flush contains whole entries.
 
 use crate::jobs::Jobs;
-use crate::manifest::edit::RangeDelete;
+use crate::manifest::edit::{RangeDelete, VersionEdit};
 use crate::manifest::state::State;
 use crate::memtable::Memtable;
 use crate::range_delete::LiveRangeDeletes;
@@ -42,6 +42,19 @@ pub(crate) struct Frozen {
     pub applied: (LogIndex, Term),
     /// The last sequence number before the freeze.
     pub last_seq: SequenceNumber,
+}
+
+impl Frozen {
+    /// The edit of its flush, without the sstable.
+    pub fn edit(&self) -> VersionEdit {
+        let deletes = self.memtable.range_deletes().iter();
+        VersionEdit {
+            applied: Some(self.applied),
+            last_seq: Some(self.last_seq),
+            range_deletes: deletes.map(|delete| RangeDelete::clone(delete)).collect(),
+            ..VersionEdit::default()
+        }
+    }
 }
 
 /// The part of the engine that is not flushed.
@@ -123,7 +136,7 @@ impl MemtableList {
         if self.active.is_empty() {
             return false;
         }
-        self.active.memory_bytes() >= self.max_bytes || !self.active.has_room()
+        self.active.memory_bytes() >= self.max_bytes || self.active.is_at_capacity()
     }
 
     /// Whether flushes are so far behind that the owner should stop accepting writes.

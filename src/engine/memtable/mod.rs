@@ -35,9 +35,9 @@ mod tree;
 use crate::manifest::edit::RangeDelete;
 use arena::Arena;
 pub use arena::EntryRef;
+use beachdb_base::SequenceNumber;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::internal_key::{ValueKind, pack_trailer, seek_trailer};
-use beachdb_base::{KeyVersion, SequenceNumber};
 use std::ops::Deref;
 use std::sync::Arc;
 use tree::{Cursor, Tree};
@@ -55,17 +55,6 @@ pub struct Memtable {
     range_delete_bytes: usize,
     /// How many more keys exist because of its entries. Its writer keeps this estimate.
     pub(crate) added_keys: i64,
-}
-
-/// What a lookup in one source found.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lookup<'a> {
-    /// The newest visible version is a value.
-    Found(SequenceNumber, &'a [u8]),
-    /// The newest visible version is a tombstone: older sources do not count.
-    Deleted(SequenceNumber),
-    /// No visible version here.
-    Missing,
 }
 
 impl Memtable {
@@ -140,17 +129,7 @@ impl Memtable {
         &self.range_deletes
     }
 
-    /// The newest version of `key` at or before `seq`.
-    #[must_use]
-    pub fn get(&self, key: &[u8], seq: SequenceNumber) -> Lookup<'_> {
-        let Some(entry) = self.newest(key, seq) else { return Lookup::Missing };
-        match KeyVersion::decode(entry.trailer, entry.value) {
-            Some((version, value)) => Lookup::Found(version.modified, value),
-            None => Lookup::Deleted(SequenceNumber(entry.trailer >> 8)),
-        }
-    }
-
-    /// Like [`Memtable::get`], but returns the entry without decoding it.
+    /// The newest version of `key` at or before `seq`, which may be a tombstone.
     #[must_use]
     pub fn newest(&self, key: &[u8], seq: SequenceNumber) -> Option<EntryRef<'_>> {
         // A reader of the past, such as a watch that lags, need not search the newer memtables.
@@ -167,10 +146,10 @@ impl Memtable {
         self.arena.since(seq.0)
     }
 
-    /// Whether the largest batch fits. If not, freeze the memtable first.
+    /// Whether the largest batch might not fit, so that the memtable must be frozen first.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.arena.has_room()
+    pub fn is_at_capacity(&self) -> bool {
+        self.arena.is_at_capacity()
     }
 
     /// Versions in it, tombstones included.
@@ -348,14 +327,12 @@ mod tests {
                 "{key:?}@{seq}"
             );
             let visible = expected.filter(|((k, _), _)| k == key);
-            let want = match visible {
-                None => Lookup::Missing,
-                Some(((_, Reverse(s)), (ValueKind::Put, v))) => {
-                    Lookup::Found(SequenceNumber(*s), v)
-                }
-                Some(((_, Reverse(s)), _)) => Lookup::Deleted(SequenceNumber(*s)),
-            };
-            assert_eq!(memtable.get(key, SequenceNumber(*seq)), want, "{key:?}@{seq}");
+            let want = visible.map(|((_, Reverse(seq)), (kind, value))| EntryRef {
+                key,
+                trailer: pack_trailer(SequenceNumber(*seq), *kind),
+                value,
+            });
+            assert_eq!(memtable.newest(key, SequenceNumber(*seq)), want, "{key:?}@{seq}");
         }
     }
 

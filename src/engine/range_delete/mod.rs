@@ -135,17 +135,6 @@ impl RangeDeletes {
         self.all.values()
     }
 
-    /// The memory in use, excluding shared data.
-    #[must_use]
-    pub fn memory_bytes(&self) -> usize {
-        let fragment = |f: &Fragment| {
-            size_of::<Fragment>() + f.start.len() + f.seqs.capacity() * size_of::<u64>()
-        };
-        let of = |d: &Arc<RangeDelete>| size_of::<RangeDelete>() + d.start.len() + d.end.len();
-        self.fragments.iter().map(fragment).sum::<usize>()
-            + self.all.values().map(of).sum::<usize>()
-    }
-
     /// Those with a sequence number from `first` up to and including `last`, oldest first.
     pub fn between(
         &self,

@@ -42,13 +42,7 @@ impl FrozenState {
         key: &[u8],
         seq: SequenceNumber,
     ) -> Result<Option<VersionedValue>, EngineError> {
-        let Self { oldest_readable, last_seq, .. } = *self;
-        if seq < oldest_readable {
-            return Err(EngineError::SnapshotTooOld { seq, oldest_readable });
-        }
-        if seq > last_seq {
-            return Err(EngineError::SnapshotInFuture { seq, last_seq });
-        }
+        super::check_readable(seq, self.oldest_readable, self.last_seq)?;
 
         let visible = self.range_deletes.covering(key, seq)..=seq;
         let memtables = self.memtables.iter().map(Arc::as_ref);

@@ -137,14 +137,7 @@ impl LevelIter {
     }
 
     fn first_of(&mut self, at: usize) -> Result<(), EngineError> {
-        self.open(at)?;
-        let Some(iter) = &mut self.iter else { return Ok(()) };
-        let found = iter.seek_to_first();
-        if found.is_err() || !iter.valid() {
-            // No sstable is empty, so only an error leads here.
-            self.iter = None;
-        }
-        found.map_err(EngineError::from)
+        self.enter(at, TableIter::seek_to_first)
     }
 
     /// Moves to the last entry before sstable `at`.
@@ -153,10 +146,20 @@ impl LevelIter {
             self.iter = None;
             return Ok(());
         }
-        self.open(at - 1)?;
+        self.enter(at - 1, TableIter::seek_to_last)
+    }
+
+    /// Opens sstable `at`, and moves to one of its ends with `seek`.
+    fn enter(
+        &mut self,
+        at: usize,
+        seek: impl FnOnce(&mut TableIter) -> Result<(), TableError>,
+    ) -> Result<(), EngineError> {
+        self.open(at)?;
         let Some(iter) = &mut self.iter else { return Ok(()) };
-        let found = iter.seek_to_last();
+        let found = seek(iter);
         if found.is_err() || !iter.valid() {
+            // No sstable is empty, so only an error leads here.
             self.iter = None;
         }
         found.map_err(EngineError::from)

@@ -50,6 +50,15 @@ pub enum Source<'a> {
     Level(LevelIter),
 }
 
+impl Source<'static> {
+    /// Reads sstables that are sorted by key and do not overlap. It adds no block to the cache.
+    pub fn once(run: impl Into<Tables>) -> Self {
+        let run = run.into();
+        let all = 0..run.len();
+        Self::Level(LevelIter::new(run, all, Fetch::Once))
+    }
+}
+
 impl Source<'_> {
     /// The current user key and its trailer, which packs the sequence number and the kind.
     #[inline(always)]
@@ -184,14 +193,9 @@ impl Source<'_> {
 /// The sources with all versions in the sstables, newest first. They add no block to the cache.
 pub fn table_sources(version: &Version) -> impl Iterator<Item = Source<'static>> {
     // The sstables of level 0 may overlap, so each is a source. A deeper level is one sorted run.
-    let level_0 = version.level(0).iter().map(|sstable| Tables::from([Arc::clone(sstable)]));
     let deeper = (1..MAX_LEVELS).map(|level| Arc::clone(version.level(level)));
-    let runs = level_0.chain(deeper);
-
-    runs.filter(|run| !run.is_empty()).map(|run| {
-        let all = 0..run.len();
-        Source::Level(LevelIter::new(run, all, Fetch::Once))
-    })
+    let runs = version.level(0).chunks(1).map(Tables::from).chain(deeper);
+    runs.filter(|run| !run.is_empty()).map(Source::once)
 }
 
 /// A source that is at an entry.

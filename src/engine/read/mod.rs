@@ -141,7 +141,7 @@ impl GetJob {
     }
 
     /// Like [`GetJob::run_versioned`], for a value that a newer one has replaced. Hardly any reader
-    /// will ask for it again, so it takes no room in the cache.
+    /// will ask for it again, so it takes no space in the cache.
     pub fn run_superseded(self) -> Result<Option<VersionedValue>, EngineError> {
         self.read(Fetch::Scan)
     }
@@ -289,12 +289,19 @@ pub(crate) fn find_in_memtables<'a>(
 fn check_seq(cx: &Context, seq: Option<SequenceNumber>) -> Result<SequenceNumber, EngineError> {
     let last_seq = cx.memtables.last_seq();
     let Some(seq) = seq else { return Ok(last_seq) };
+    check_readable(seq, cx.versions.durable().oldest_readable, last_seq)
+}
+
+fn check_readable(
+    seq: SequenceNumber,
+    oldest_readable: SequenceNumber,
+    last_seq: SequenceNumber,
+) -> Result<SequenceNumber, EngineError> {
     if seq > last_seq {
         return Err(EngineError::SnapshotInFuture { seq, last_seq });
     }
 
     // Garbage collection may have dropped versions that an older read would need.
-    let oldest_readable = cx.versions.durable().oldest_readable;
     if seq < oldest_readable {
         return Err(EngineError::SnapshotTooOld { seq, oldest_readable });
     }

@@ -34,12 +34,12 @@ const RUN: usize = 0;
 
 /// Where a step ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stand {
+pub enum StepEnd {
     /// At an entry.
     Entry,
     /// Past the bounds, or there is nothing more.
     End,
-    /// The walk needs the engine to continue. Call [`Walk::renew`], then [`Walk::go`].
+    /// The walk needs the engine to continue. Call [`Walk::renew`], then [`Walk::run`].
     Renew,
     /// The walk reached its step limit without finding an entry. [`Walk::go_on`] continues it.
     Limit,
@@ -70,7 +70,7 @@ pub struct Walk {
     origin: Vec<u8>,
 }
 
-/// What [`Walk::go`] does first.
+/// What [`Walk::run`] does first.
 enum Next {
     Step,
     /// Install a new run, and seek all sources to this key.
@@ -145,25 +145,25 @@ impl Walk {
         }
     }
 
-    /// Prepares a move to the first entry in bounds at or after `key`, without I/O. [`Walk::go`]
+    /// Prepares a move to the first entry in bounds at or after `key`, without I/O. [`Walk::run`]
     /// makes the move.
-    pub fn aim(&mut self, engine: &Engine, key: &[u8]) {
+    pub fn prepare_seek(&mut self, engine: &Engine, key: &[u8]) {
         let key = key.max(&self.start).to_vec();
-        self.aim_at(engine, false, Some(key));
+        self.prepare(engine, false, Some(key));
     }
 
     /// Prepares a move to the last entry in bounds before `end` (`None` = the last of all), without
-    /// I/O. [`Walk::go`] makes the move.
-    pub(crate) fn aim_before(&mut self, engine: &Engine, end: Option<&[u8]>) {
+    /// I/O. [`Walk::run`] makes the move.
+    pub(crate) fn prepare_seek_before(&mut self, engine: &Engine, end: Option<&[u8]>) {
         let end = match (end, &self.end) {
             (Some(end), Some(own)) => Some(end.min(own)),
             (end, own) => end.or(own.as_deref()),
         };
         let end = end.map(<[u8]>::to_vec);
-        self.aim_at(engine, true, end);
+        self.prepare(engine, true, end);
     }
 
-    fn aim_at(&mut self, engine: &Engine, back: bool, at: Option<Vec<u8>>) {
+    fn prepare(&mut self, engine: &Engine, back: bool, at: Option<Vec<u8>>) {
         self.report_garbage();
         self.origin.clear();
         self.origin.extend_from_slice(at.as_deref().unwrap_or_default());
@@ -220,7 +220,7 @@ impl Walk {
         RunIter::new(Arc::new(run))
     }
 
-    /// Prepares to continue after [`Stand::Renew`], without I/O. [`Walk::go`] makes the move.
+    /// Prepares to continue after [`StepEnd::Renew`], without I/O. [`Walk::run`] makes the move.
     pub fn renew(&mut self, engine: &Engine) {
         let Some(bound) = self.run_bound.take() else { return };
         let renewed = self.take_sources(engine);
@@ -229,7 +229,7 @@ impl Walk {
     }
 
     /// Makes the prepared move. It may wait for the disk, so it does not borrow the engine.
-    pub fn go(&mut self) -> Result<Stand, EngineError> {
+    pub fn run(&mut self) -> Result<StepEnd, EngineError> {
         match std::mem::replace(&mut self.next, Next::Step) {
             Next::Step => {}
             Next::Replace(run, bound) => self.visible.replace(RUN, Source::Run(run), &bound)?,
@@ -244,20 +244,20 @@ impl Walk {
         self.find(self.steps)
     }
 
-    /// Goes on after [`Stand::Limit`].
-    pub fn go_on(&mut self) -> Result<Stand, EngineError> {
+    /// Goes on after [`StepEnd::Limit`].
+    pub fn go_on(&mut self) -> Result<StepEnd, EngineError> {
         self.find(self.most_steps)
     }
 
     /// Moves to the next entry in the direction of the last seek.
     #[inline]
-    pub fn step(&mut self) -> Result<Stand, EngineError> {
+    pub fn step(&mut self) -> Result<StepEnd, EngineError> {
         self.visible.pass();
         self.find(self.most_steps)
     }
 
     #[inline]
-    fn find(&mut self, mut steps: usize) -> Result<Stand, EngineError> {
+    fn find(&mut self, mut steps: usize) -> Result<StepEnd, EngineError> {
         let bound = self.run_bound.as_deref();
         let (start, end) = match self.back {
             false => (self.start.as_slice(), bound.or(self.end.as_deref())),
@@ -265,13 +265,13 @@ impl Walk {
         };
         let found = self.visible.find(start, end, &mut steps)?;
         if found == SearchEnd::Entry {
-            return Ok(Stand::Entry);
+            return Ok(StepEnd::Entry);
         }
         self.steps = steps;
         Ok(match found {
-            SearchEnd::End if self.run_bound.is_none() => Stand::End,
-            _ if steps == 0 => Stand::Limit,
-            _ => Stand::Renew,
+            SearchEnd::End if self.run_bound.is_none() => StepEnd::End,
+            _ if steps == 0 => StepEnd::Limit,
+            _ => StepEnd::Renew,
         })
     }
 

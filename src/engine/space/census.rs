@@ -184,7 +184,8 @@ impl Census {
         });
     }
 
-    pub fn job_done(&mut self, tables: Vec<(u64, TableSamples)>, now: Nanos) {
+    /// Keeps the samples that a job has taken, by file number.
+    pub fn add_samples(&mut self, tables: Vec<(u64, TableSamples)>, now: Nanos) {
         self.tables.extend(tables);
         self.next_job = now.plus(PAUSE_NS);
     }

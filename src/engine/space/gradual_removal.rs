@@ -22,7 +22,7 @@ const STEP_BYTES: u64 = 2 << 20;
 /// Each step frees at least the remaining bytes divided by this, to keep up with compactions.
 const STEPS_FOR_ALL: u64 = 256;
 /// The free space must be at least this many times the size of the files.
-const ROOM_FACTOR: u64 = 16;
+const FREE_SPACE_FACTOR: u64 = 16;
 /// Each file takes a descriptor.
 const MAX_FILES: usize = 64;
 
@@ -43,8 +43,9 @@ impl GradualRemoval {
     /// Removes the name of a file in `dir` that no reader uses. It has `len` bytes.
     pub fn remove(&self, disk: &dyn Disk, dir: &Path, path: &Path, len: u64) {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let may_wait =
-            len > STEP_BYTES && files.len() < MAX_FILES && has_room(disk, dir, self.bytes() + len);
+        let may_wait = len > STEP_BYTES
+            && files.len() < MAX_FILES
+            && has_ample_space(disk, dir, self.bytes() + len);
         let file = if may_wait { disk.open(path, OpenMode::ReadWrite).ok() } else { None };
         remove_or_warn(disk, path);
 
@@ -61,7 +62,7 @@ impl GradualRemoval {
     pub fn shrink(&self, disk: &dyn Disk, dir: &Path, steps: u64) {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         let mut due = self.bytes();
-        if has_room(disk, dir, due) {
+        if has_ample_space(disk, dir, due) {
             due = STEP_BYTES.max(due / STEPS_FOR_ALL).saturating_mul(steps);
         }
 
@@ -78,8 +79,8 @@ impl GradualRemoval {
     }
 }
 
-fn has_room(disk: &dyn Disk, dir: &Path, bytes: u64) -> bool {
-    disk.free_bytes(dir).is_ok_and(|free| free / ROOM_FACTOR >= bytes)
+fn has_ample_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> bool {
+    disk.free_bytes(dir).is_ok_and(|free| free / FREE_SPACE_FACTOR >= bytes)
 }
 
 #[cfg(test)]

@@ -1,14 +1,12 @@
 //! [`Sampler`]: picks versions in sstables, and finds the changes that have superseded them.
 
 use crate::error::EngineError;
-use crate::manifest::version::{LiveTable, Tables, Version};
+use crate::manifest::version::{LiveTable, Version};
 use crate::range_delete::RangeDeletes;
-use crate::read::level_iter::LevelIter;
 use crate::read::merge::{Merge, Source, table_sources};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::internal_key::ValueKind;
-use beachdb_sstable::Fetch;
 use std::sync::Arc;
 
 /// A section gets at most one sample for this many bytes.
@@ -108,8 +106,7 @@ pub(crate) fn reserved_puts(sstable: &Arc<LiveTable>) -> Result<u64, EngineError
         return Ok(0);
     }
 
-    let run = LevelIter::new(Tables::from([Arc::clone(sstable)]), 0..1, Fetch::Once);
-    let mut keys = Merge::new(vec![Source::Level(run)]);
+    let mut keys = Merge::new(vec![Source::once([Arc::clone(sstable)])]);
     keys.seek(RESERVED_KEY_PREFIX, u64::MAX)?;
     let mut puts = 0;
     while let Some((_, trailer)) =

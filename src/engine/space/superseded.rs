@@ -39,7 +39,7 @@ const MIN_STEP_BYTES: u64 = 128;
 pub struct HistorySample {
     version: Arc<Version>,
     deletes: Arc<RangeDeletes>,
-    /// The memtable that the disk has no room for.
+    /// The memtable that the disk has no space for.
     unflushed: Option<Arc<Memtable>>,
     budget_bytes: u64,
 }

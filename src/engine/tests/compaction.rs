@@ -634,7 +634,6 @@ fn tombstones_beside_a_gap_that_a_deeper_table_fills_are_compacted_with_it() {
 
 #[test]
 fn a_pick_that_is_no_move_has_every_table_between_its_ends() {
-    use crate::compaction::policy::{CompactionPolicy, Leveled};
     for seed in beachdb_env::sim::sweep(0..8) {
         let mut rig = tiny_rig(seed);
         let mut random = SimRandom::new(seed);
@@ -646,7 +645,7 @@ fn a_pick_that_is_no_move_has_every_table_between_its_ends() {
             rig.flush();
             let mut view = rig.engine.compaction.picker.view(&rig.engine.cx);
             view.horizon = rig.engine.last_seq();
-            if let Some(pick) = Leveled.pick(&view).filter(|pick| !pick.moves) {
+            if let Some(pick) = view.pick().filter(|pick| !pick.moves) {
                 let from = pick.inputs().map(|t| &t.meta.smallest_key).min().unwrap();
                 let to = pick.inputs().map(|t| &t.meta.largest_key).max().unwrap();
                 for sstable in view.version.level(pick.output).iter() {
@@ -859,7 +858,7 @@ fn a_check_tells_a_table_that_was_just_replaced_from_one_that_is_missing() {
         rig.write(&[(key, Some("1"))]);
         rig.flush();
     }
-    let of_dir = Scrub::of_dir(Arc::clone(&rig.env.disk), rig.options.dir.clone(), None).unwrap();
+    let of_dir = Scrub::of_dir(Arc::clone(&rig.env.disk), rig.options.dir.clone()).unwrap();
     let report = of_dir.run();
     assert_eq!((report.tables, report.damaged), (3, 0), "{report:?}");
     let scrub = rig.engine.scrub(None);

@@ -137,7 +137,7 @@ fn an_open_on_a_full_disk_removes_nothing_that_a_power_loss_would_ask_for() {
         rig.sim.disk.set_capacity(None);
         check(&mut rig, flushed, &format!("change {at}"));
     }
-    assert!(read_only > 20, "{read_only} opens found no room for a manifest");
+    assert!(read_only > 20, "{read_only} opens found no space for a manifest");
 }
 
 #[test]
@@ -367,7 +367,7 @@ fn a_compaction_that_cannot_create_or_read_back_its_output_is_tried_again() {
 
 /// A compaction that fails without space uses up no file numbers, because its retries share them.
 #[test]
-fn compactions_that_find_no_room_use_up_no_file_numbers() {
+fn compactions_that_find_no_space_use_up_no_file_numbers() {
     let mut rig = tiny_rig(1);
     for value in ["1", "2"] {
         rig.write(&[(value, Some(value)), ("b", Some(value))]);
@@ -486,10 +486,10 @@ fn a_nearly_full_disk_is_compacted_in_small_steps_until_deleted_space_is_back() 
     assert_eq!(rig.scan(ScanOptions::default()), found);
 }
 
-/// As above, with room for about half an sstable.
+/// As above, with space for about half an sstable.
 /// Guarantee: F3
 #[test]
-fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is_deleted() {
+fn a_table_that_is_larger_than_the_free_space_is_compacted_when_most_of_it_is_deleted() {
     let compaction = CompactionOptions { table_bytes: 128 << 10, base_bytes: 1 << 20, ..tiny() };
     let mut rig = Rig::with(
         1,
@@ -508,11 +508,11 @@ fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is
     write_each(&mut rig, (0..2_000).filter(|i| i % 10 != 0).map(|i| format!("key{i:05}")), None);
     flush_all(&mut rig);
     let tombstones = bytes(&rig) - before;
-    // Room for the tombstones to go down a level (a few files, of whole blocks), and not for an
+    // Space for the tombstones to go down a level (a few files, of whole blocks), and not for an
     // sstable.
-    let room = tombstones + (28 << 10);
-    assert!(largest > Some(room + room / 2), "{largest:?} {room}");
-    rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes() + room));
+    let space = tombstones + (28 << 10);
+    assert!(largest > Some(space + space / 2), "{largest:?} {space}");
+    rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes() + space));
     wait_out(&mut rig);
     let after = bytes(&rig);
     let stats = rig.engine.stats();
@@ -540,16 +540,16 @@ pub(super) fn wait_out(rig: &mut Rig) {
 
 /// Guarantee: F3
 #[test]
-fn a_disk_without_room_for_any_compaction_makes_it_wait_and_not_spin() {
+fn a_disk_without_space_for_any_compaction_makes_it_wait_and_not_spin() {
     let mut rig = tiny_rig(1);
     workload(&mut rig).unwrap();
-    // Each sstable keeps live keys. An sstable without any would go without room.
+    // Each sstable keeps live keys. An sstable without any would go without space.
     for first in 0..3 {
         write_each(&mut rig, (first..40).step_by(3).map(|i| format!("key{i:03}")), Some("w"));
         rig.engine.start_flush();
         rig.settle();
     }
-    // Not even the sstables that are dropped make room.
+    // Not even the sstables that are dropped make space.
     rig.sim.disk.set_capacity(Some(0));
     let mut started = 0;
     while rig.engine.start_compaction() {

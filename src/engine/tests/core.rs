@@ -445,7 +445,7 @@ fn a_table_that_cannot_be_created_or_read_back_is_built_again() {
 }
 
 #[test]
-fn a_rotation_without_room_goes_on_in_the_old_manifest() {
+fn a_rotation_without_space_goes_on_in_the_old_manifest() {
     let mut rig = Rig::new(1);
     rig.engine.cx.options.manifest_rotate_bytes = 1;
     fail_always(&rig.sim.disk, OpKind::Create, ".manifest.tmp", FailKind::Enospc);

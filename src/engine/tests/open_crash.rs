@@ -44,7 +44,7 @@ fn an_open_that_crashes_at_any_change_leaves_a_directory_that_opens() {
 /// An open refuses a manifest whose numbers are at the end of their range, because the next write
 /// would exceed it.
 #[test]
-fn a_manifest_whose_numbers_have_no_room_is_refused() {
+fn a_manifest_whose_numbers_have_no_headroom_is_refused() {
     let good = State { next_file: 9, ..State::default() };
     let forged = [
         (State { applied: (LogIndex(u64::MAX), Term(1)), ..good.clone() }, "applied index"),

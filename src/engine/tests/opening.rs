@@ -1,4 +1,4 @@
-//! What an open makes of the files that it finds, and of a disk that has no room for it.
+//! What an open makes of the files that it finds, and of a disk that has no space for it.
 
 use super::*;
 use crate::manifest::recovery::is_engine_file;

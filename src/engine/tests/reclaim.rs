@@ -1,4 +1,4 @@
-//! A nearly full disk: sstables are rewritten with room for their live data only.
+//! A nearly full disk: sstables are rewritten with space for their live data only.
 
 use super::compaction_faults::{flush_all, wait_out};
 use super::*;
@@ -35,7 +35,7 @@ impl Rig {
         self.engine.keep_history(Some(self.engine.last_seq().next()));
     }
 
-    fn leave_room(&self, bytes: u64) {
+    fn leave_free(&self, bytes: u64) {
         self.sim.disk.set_capacity(Some(self.sim.disk.used_bytes() + bytes));
     }
 
@@ -57,7 +57,7 @@ impl Rig {
 
 /// Guarantee: F3
 #[test]
-fn reclaim_needs_no_room_for_hidden_versions() {
+fn reclaim_needs_no_space_for_hidden_versions() {
     for (l0_tables, is_compacted) in [(4, false), (100, false), (4, true)] {
         let mut rig = rig(l0_tables);
         for round in 0..20 {
@@ -68,7 +68,7 @@ fn reclaim_needs_no_room_for_hidden_versions() {
             rig.compact_everything();
         }
         let before = rig.scan(ScanOptions::default());
-        rig.leave_room(48 << 10);
+        rig.leave_free(48 << 10);
         assert!(rig.reclaim() > 2_000_000, "the history is kept");
         rig.end_history();
         let bytes = rig.reclaim();
@@ -87,7 +87,7 @@ fn reclaim_takes_the_last_block_if_the_flush_is_stuck() {
     rig.put_round(0, std::iter::repeat_n(0, 50));
     rig.compact_everything();
     rig.end_history();
-    rig.leave_room(4_096);
+    rig.leave_free(4_096);
     assert!(rig.reclaim() > 50_000, "the block is kept for a flush");
     for n in 1..10 {
         rig.write(&[(&key(n), Some(&value(1)))]);
@@ -131,7 +131,7 @@ fn fill_the_disk_before_each_edit(reopens: bool) {
         while rig.engine.start_compaction() {
             rig.sim.disk.set_capacity(None);
             rig.run_one_round();
-            rig.leave_room(0);
+            rig.leave_free(0);
             rig.settle();
         }
         assert_eq!(rig.engine.read_only_reason(), None, "round {round}");
@@ -148,7 +148,7 @@ fn reclaim_rewrites_one_table_at_a_time() {
     rig.put_round(1, (0..1_000).step_by(4));
     rig.end_history();
     let before = (rig.live().bytes(), rig.scan(ScanOptions::default()));
-    rig.leave_room(TABLE_BYTES + (16 << 10));
+    rig.leave_free(TABLE_BYTES + (16 << 10));
     assert!(!rig.engine.start_compaction(), "space is not short yet");
     let bytes = rig.reclaim();
     assert!(bytes < before.0 - 230_000, "{bytes} of {} bytes", before.0);
@@ -195,26 +195,26 @@ fn reclaim_rests_if_all_is_live() {
 }
 
 #[test]
-fn manual_compaction_needs_no_room_for_hidden_versions() {
+fn manual_compaction_needs_no_space_for_hidden_versions() {
     let mut rig = rig(100);
     (0..10).for_each(|round| rig.put_round(round, (0..100).map(|n| n % 10)));
     rig.end_history();
-    rig.leave_room(48 << 10);
+    rig.leave_free(48 << 10);
     rig.compact_everything();
     assert!(rig.live().bytes() < 20_000);
     assert_eq!(rig.get(&key(7)), Some(value(9)));
 }
 
 #[test]
-fn compaction_resumes_while_surveys_continue() {
+fn compaction_resumes_while_measurements_continue() {
     let mut rig = rig(4);
     let keys = |round| (0..50).map(move |n| n * 100 + round);
     (0..8).for_each(|round| rig.put_round(round, keys(round)));
-    rig.leave_room(8 << 10);
+    rig.leave_free(8 << 10);
     assert!(rig.engine.start_compaction());
     rig.settle();
     rig.sim.disk.set_capacity(None);
-    // Each step adds an sstable to survey, and runs one task.
+    // Each step adds an sstable to measure, and runs one task.
     for round in 8..20 {
         rig.put_round(round, keys(round));
         rig.end_history();

@@ -690,7 +690,7 @@ fn an_install_without_space_at_any_change_fails_and_the_old_state_goes_on() {
                 assert_eq!(to.engine.applied().0, LogIndex(2), "{context}");
                 to.remove_unused_files();
                 assert_eq!(to.sstables_on_disk(), 1, "{context}: {:?}", to.file_names());
-                // It flushes, and takes the snapshot when there is room.
+                // It flushes, and takes the snapshot when there is space.
                 to.flush();
                 to.receive(&scene.snapshot, 500);
             }

@@ -17,7 +17,6 @@ use crate::manifest::state::State;
 use crate::manifest::version::LiveTable;
 use crate::memtable::Memtable;
 use crate::options::TableFormat;
-use crate::read::level_iter::LevelIter;
 use crate::read::merge::{Merge, Source};
 use crate::space::table_dir::TableDir;
 use crate::{EngineError, EngineOptions};
@@ -25,7 +24,6 @@ use beachdb_base::internal_key::ValueKind;
 use beachdb_base::limits::MAX_FILE_NUMBER;
 use beachdb_base::{KeyVersion, LogIndex, SequenceNumber, Term, key_version};
 use beachdb_env::{Disk, IoError};
-use beachdb_sstable::Fetch;
 use std::io;
 use std::sync::Arc;
 
@@ -92,7 +90,7 @@ impl BulkLoad {
         self.memtable.replace(key, seq, kind, &self.stored);
         self.stored.clear();
         let is_full = self.memtable.memory_bytes() >= self.options.memtable_bytes;
-        if is_full || !self.memtable.has_room() { self.end_run() } else { Ok(()) }
+        if is_full || self.memtable.is_at_capacity() { self.end_run() } else { Ok(()) }
     }
 
     fn end_run(&mut self) -> Result<(), EngineError> {
@@ -120,10 +118,7 @@ impl BulkLoad {
         mut visit: impl FnMut(&mut Self, &[u8], KeyVersion) -> Result<(), E>,
     ) -> Result<(), E> {
         self.end_run()?;
-        let source = |run: &Arc<LiveTable>| {
-            Source::Level(LevelIter::new([Arc::clone(run)].into(), 0..1, Fetch::Once))
-        };
-        let mut merge = Merge::new(self.runs.iter().map(source).collect());
+        let mut merge = Merge::new(self.runs.chunks(1).map(Source::once).collect());
         merge.seek(&[0], u64::MAX)?;
         let mut last_key = Vec::new();
         while let Some((key, trailer)) = merge.key() {
@@ -157,15 +152,7 @@ impl BulkLoad {
                 source,
             })
         };
-        let pick = Pick {
-            reason: Reason::Manual,
-            level: 0,
-            output: BOTTOM,
-            upper: runs.clone(),
-            lower: Vec::new(),
-            moves: false,
-            drops: false,
-        };
+        let pick = Pick { output: BOTTOM, ..Pick::in_place(Reason::Manual, 0, runs.clone()) };
         let job = CompactJob {
             dir: dir.clone(),
             pacer: None,
@@ -179,8 +166,8 @@ impl BulkLoad {
             numbers: next_file..MAX_FILE_NUMBER,
             table_bytes: options.compaction.table_bytes.max(1),
             index_bytes: u64::MAX,
-            spare_bytes: options.compaction.table_bytes,
-            // The outputs may be far smaller than the runs. The job checks the room as it writes.
+            headroom_bytes: options.compaction.table_bytes,
+            // The outputs may be far smaller than the runs. The job checks the space as it writes.
             output_bytes: 0,
             newer: Vec::new(),
             most_overlap: u64::MAX,
@@ -188,7 +175,7 @@ impl BulkLoad {
         };
         let merged = job.run().map_err(|fault| match fault {
             Fault::Input(error) | Fault::Output(error) => error,
-            Fault::NoRoom { .. } => failed(io::ErrorKind::StorageFull.into()),
+            Fault::NoSpace { .. } => failed(io::ErrorKind::StorageFull.into()),
             Fault::Cancelled => unreachable!("nothing cancels this job"),
         })?;
         for run in runs {

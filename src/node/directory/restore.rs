@@ -236,7 +236,7 @@ pub fn restore(
     check_room(&plan.from, description.applied)?;
     check_unwritten(env, &plan.from, description.applied.0)?;
     let tables = plan.from.join(ENGINE_DIR);
-    let scrub = Scrub::of_dir(Arc::clone(&env.disk), tables.clone(), None);
+    let scrub = Scrub::of_dir(Arc::clone(&env.disk), tables.clone());
     let report = scrub.map_err(CheckpointError::from)?.run();
     if report.damaged > 0 {
         let report = Box::new(report);
@@ -253,8 +253,7 @@ pub fn restore(
         return Ok(Restored { description, origin, report, linked: 0, copied_bytes: 0 });
     }
     // The sstables are synced before the manifest names them.
-    let all = state.tables.values().cloned().collect();
-    let mut transfer = Transfer::new(Arc::clone(&env.disk), tables, engine.clone(), all);
+    let mut transfer = Transfer::new(Arc::clone(&env.disk), tables, engine.clone(), &state);
     while !transfer.step()? {}
     for number in state.tables.keys() {
         let table = disk.open(&engine.join(table_file_name(*number)), OpenMode::Read)?;

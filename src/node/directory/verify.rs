@@ -104,7 +104,7 @@ fn verify_one(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), VerifyErr
         let log = dir.join("wal");
         (DirKind::Database, disk.exists(&log)?.then_some((LogKind::Wal, log)))
     };
-    let mut report = match Scrub::of_dir(Arc::clone(&env.disk), dir.join(ENGINE_DIR), None) {
+    let mut report = match Scrub::of_dir(Arc::clone(&env.disk), dir.join(ENGINE_DIR)) {
         Ok(scrub) => scrub.run(),
         Err(e) => {
             faults.retain(|fault| *fault != e.to_string());

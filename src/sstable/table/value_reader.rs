@@ -106,15 +106,15 @@ impl ValueReader {
         let file = &**table.file();
         let offset = reference.block;
         let end = table.footer().data_end();
-        let room = end.saturating_sub(offset).checked_sub(BLOCK_HEADER_BYTES as u64);
-        let Some(room) = room.filter(|_| offset >= FILE_HEADER_BYTES as u64) else {
+        let available = end.saturating_sub(offset).checked_sub(BLOCK_HEADER_BYTES as u64);
+        let Some(available) = available.filter(|_| offset >= FILE_HEADER_BYTES as u64) else {
             let expected = format!("a block between {FILE_HEADER_BYTES} and {end}");
             let fault = Fault::new(offset, Contents::Values.name(), expected, "a reference to it");
             return Err(fault.in_file(file.path()));
         };
         // Only the block's header has its length, so the first read may be too long or too short.
         let longest = reference.longest_block(table.properties().block_bytes, table.compression());
-        let most = BlockHandle { offset, len: longest.min(room).min(MAX_DATA_BYTES as u64) };
+        let most = BlockHandle { offset, len: longest.min(available).min(MAX_DATA_BYTES as u64) };
         let likely = BlockHandle { offset, len: likely_len(table, most.len) };
         let gap = offset.checked_sub(self.read_to);
         self.score = match gap.filter(|gap| *gap <= NEAR_BLOCKS * likely.len) {

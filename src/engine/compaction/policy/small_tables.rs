@@ -20,15 +20,7 @@ pub(super) fn pick(view: &View<'_>) -> Option<Pick> {
     (1..=BOTTOM).find_map(|level| {
         let mut runs = view.version.level(level).windows(MERGED_TABLES);
         let run = runs.find(|run| is_worth_merging(view, level, run))?;
-        Some(Pick {
-            reason: Reason::Score,
-            level,
-            output: level,
-            upper: run.to_vec(),
-            lower: Vec::new(),
-            moves: false,
-            drops: false,
-        })
+        Some(Pick::in_place(Reason::Score, level, run.to_vec()))
     })
 }
 

@@ -53,7 +53,7 @@ impl Inner {
                 break;
             }
             if waits >= cancel_at {
-                self.engine_mut().cancel_compaction();
+                self.engine_mut().compaction.cancel();
             }
             self.env.jobs.wait(WAIT);
             lead.check_directory();

@@ -206,7 +206,7 @@ fn tables_are_copied_where_they_cannot_be_linked() {
 /// A checkpoint that must copy its sstables starts only if there is space for all of them.
 /// Guarantee (Db): B9
 #[test]
-fn copies_need_room_for_all_tables() {
+fn copies_need_space_for_all_tables() {
     let rig = Rig::new(1);
     let map = fill(rig.db(), 1);
     rig.db().flush().unwrap();

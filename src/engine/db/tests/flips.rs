@@ -125,7 +125,7 @@ fn every_flipped_byte_of_a_checkpoint_is_found_before_it_is_used() {
                 let read = checkpoint::read(&*env.disk, Path::new("copy"));
                 let dir = PathBuf::from("copy/engine");
                 let found = read.is_err()
-                    || Scrub::of_dir(Arc::clone(&env.disk), dir, None)
+                    || Scrub::of_dir(Arc::clone(&env.disk), dir)
                         .map_or(true, |scrub| scrub.run().damaged > 0);
                 assert!(found, "{path} at {offset}, mask {mask:#x}: nobody noticed");
             }

@@ -71,7 +71,7 @@ fn a_database_that_filled_its_disk_opens_and_deletes_its_way_out() {
             sim.disk.restart();
             db = Db::open("db", with_reserve(&env)).unwrap();
             assert_eq!(db.iter().count(), n as usize);
-            // Opening it made some room.
+            // Opening it made some space.
             n = fill(&sim, &db, n..);
         }
         let kept = |i: u32| i.is_multiple_of(50);

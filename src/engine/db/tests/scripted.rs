@@ -83,13 +83,13 @@ fn life(env: &Env, outcomes: &mut Outcomes, stubborn: bool) -> Result<(), DbErro
     let db = Db::open("db", small(env))?;
     for i in 0..18 {
         end(step(&db, i, outcomes))?;
-        look(&db, outcomes)?;
+        measure_if_due(&db, outcomes)?;
         if i % 6 == 5 {
             end(db.flush())?;
         }
     }
     end(db.compact(None, None))?;
-    look(&db, outcomes)?;
+    measure_if_due(&db, outcomes)?;
     let made = db.checkpoint("copy");
     if made.is_ok() {
         outcomes.checkpoint = Some(contents_of_copy(outcomes));
@@ -101,13 +101,13 @@ fn life(env: &Env, outcomes: &mut Outcomes, stubborn: bool) -> Result<(), DbErro
     }
     end(db.close())?;
     let db = Db::open("db", small(env))?;
-    look(&db, outcomes)?;
+    measure_if_due(&db, outcomes)?;
     for i in 22..26 {
         end(step(&db, i, outcomes))?;
     }
     end(db.flush())?;
     end(db.compact(None, None))?;
-    look(&db, outcomes)?;
+    measure_if_due(&db, outcomes)?;
     end(db.close())
 }
 
@@ -121,7 +121,7 @@ fn contents_of_copy(outcomes: &Outcomes) -> Map {
 }
 
 /// What is read now is right, or an error.
-fn look(db: &Db, outcomes: &Outcomes) -> Result<(), DbError> {
+fn measure_if_due(db: &Db, outcomes: &Outcomes) -> Result<(), DbError> {
     if let Ok(found) = contents(db) {
         assert!(outcomes.possible.contains(&found), "{found:?} is none of {:?}", outcomes.possible);
     }

@@ -2,7 +2,7 @@
 //! to a size limit.
 //!
 //! ```text
-//!  room for 4      shown: 70 20 50 20 90      kept: 20 20 50 70        90 is not wanted any more
+//!  limit of 4      shown: 70 20 50 20 90      kept: 20 20 50 70        90 is not wanted any more
 //!                  shown: 30                  kept: 20 20 30 50        nor is 70
 //! ```
 //!

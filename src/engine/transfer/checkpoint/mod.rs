@@ -233,7 +233,6 @@ impl CheckpointWork {
     pub(crate) fn new(cx: &Context, dir: &Path, origin: Option<Origin>) -> Self {
         let mut state = State::clone(cx.versions.durable());
         beachdb_base::planted!(CheckpointMissesFlush).then(|| state.tables.pop_last());
-        let sstables = state.tables.values().cloned().collect();
 
         // Without a slash at the end, because the temporary directory is called DIR.tmp.
         let dir: PathBuf = dir.components().collect();
@@ -241,7 +240,7 @@ impl CheckpointWork {
         let disk = Arc::clone(&cx.dir.disk);
         Self {
             description: Description::of(&state, origin),
-            files: Transfer::new(disk, cx.options.dir.clone(), to, sstables),
+            files: Transfer::new(disk, cx.options.dir.clone(), to, &state),
             state,
             dir,
             lock: None,
@@ -369,7 +368,7 @@ fn begin(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn LockGuard>, CheckpointEr
         return Err(CheckpointError::Inside { dir: dir.to_path_buf(), inside });
     }
     let temp = tmp(dir);
-    look(disk, &temp)?;
+    list_own_files(disk, &temp)?;
     let held = disk.create_dir_all(&temp).and_then(|()| disk.lock(&temp.join(LOCK_NAME)));
     held.map_err(|e| {
         if e.kind() == io::ErrorKind::WouldBlock {
@@ -410,7 +409,7 @@ fn database_around(disk: &dyn Disk, dir: &Path) -> Result<Option<PathBuf>, Check
 
 /// Lists the file names in `temp` and in its engine directory. Fails if it finds anything that a
 /// checkpoint does not create.
-fn look(
+fn list_own_files(
     disk: &dyn Disk,
     temp: &Path,
 ) -> Result<(Vec<String>, Option<Vec<String>>), CheckpointError> {
@@ -438,7 +437,7 @@ fn look(
 /// Removes a checkpoint's files from `temp`, which must be locked. With `itself`, it also removes
 /// the lock file and the directory.
 fn clear(disk: &dyn Disk, temp: &Path, itself: bool) -> Result<(), CheckpointError> {
-    let (files, inner) = look(disk, temp)?;
+    let (files, inner) = list_own_files(disk, temp)?;
     let engine = temp.join(ENGINE_DIR);
     if let Some(inner) = inner {
         for name in inner {
@@ -481,19 +480,14 @@ struct Copy {
 }
 
 impl Transfer {
-    /// Prepares the transfer of `sstables` from the directory `from` to the directory `to`.
+    /// Prepares the transfer of the sstables of `state` from the directory `from` to `to`.
     #[must_use]
-    pub const fn new(
-        disk: Arc<dyn Disk>,
-        from: PathBuf,
-        to: PathBuf,
-        sstables: Vec<Arc<TableMeta>>,
-    ) -> Self {
+    pub fn new(disk: Arc<dyn Disk>, from: PathBuf, to: PathBuf, state: &State) -> Self {
         Self {
             disk,
             from,
             to,
-            sstables,
+            sstables: state.tables.values().cloned().collect(),
             next: 0,
             copies: false,
             copy: None,
@@ -544,7 +538,7 @@ impl Transfer {
                             error.to_string()
                         );
                         self.copies = true;
-                        self.check_room()?;
+                        self.check_free_space()?;
                     }
                     Err(error) => return Err(error),
                 }
@@ -559,8 +553,8 @@ impl Transfer {
         Ok(self.next == self.sstables.len())
     }
 
-    /// Checks, before the first copy, that the file system has room for all remaining sstables.
-    fn check_room(&self) -> IoResult<()> {
+    /// Checks, before the first copy, that the file system has space for all remaining sstables.
+    fn check_free_space(&self) -> IoResult<()> {
         let needed = self.sstables[self.next..].iter().map(|sstable| sstable.bytes).sum::<u64>();
         let free = self.disk.free_bytes(&self.to)?;
         if needed <= free {
@@ -595,12 +589,6 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> Result<(Description, State), Checkpo
     let engine = dir.join(ENGINE_DIR);
     let state = recovery::read_state(disk, &engine)?;
     let by_manifest = Description::of(&state, None);
-    let differs = |what, expected: String, found: String| CheckpointError::Differs {
-        dir: dir.to_path_buf(),
-        what,
-        expected,
-        found,
-    };
     let pairs = |d: &Description| {
         [
             ("the last entry", format!("{} of term {}", d.applied.0, d.applied.1)),
@@ -613,7 +601,7 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> Result<(Description, State), Checkpo
     let all = pairs(&by_manifest).into_iter().zip(pairs(&description));
     for ((what, expected), (_, found)) in all {
         if expected != found {
-            return Err(differs(what, expected, found));
+            return Err(CheckpointError::Differs { dir: dir.into(), what, expected, found });
         }
     }
     Ok((description, state))

@@ -43,9 +43,8 @@ impl PinnedTables {
     /// copied only if they cannot be hard-linked. Blocks.
     pub fn link_into(&self, dir: &Path) -> Result<(), EngineError> {
         self.disk.create_dir_all(dir)?;
-        let sstables = self.state.tables.values().cloned().collect();
         let mut transfer =
-            Transfer::new(Arc::clone(&self.disk), self.from.clone(), dir.into(), sstables);
+            Transfer::new(Arc::clone(&self.disk), self.from.clone(), dir.into(), &self.state);
         while !transfer.step()? {}
         write_manifest(&self.disk, dir, &self.state)
     }

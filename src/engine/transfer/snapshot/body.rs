@@ -338,7 +338,7 @@ impl SnapshotBody {
             sstables.iter_mut().for_each(|sstable| sstable.level = 0);
         }
         let state = self.state(next_file, sstables);
-        state.and_then(|state| state.check_room()).or_else(contradiction)
+        state.and_then(|state| state.check_limits()).or_else(contradiction)
     }
 
     /// Builds the described state, with `sstables` in place of the described ones. An error names

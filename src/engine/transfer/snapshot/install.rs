@@ -3,7 +3,7 @@
 use super::SnapshotBody;
 use crate::context::Context;
 use crate::error::EngineError;
-use crate::jobs::Output;
+use crate::jobs::{Output, Written};
 use crate::manifest::edit::TableMeta;
 use crate::manifest::state::State;
 use crate::manifest::tmp;
@@ -16,7 +16,7 @@ use crate::space::table_dir::TableDir;
 use crate::{EngineStats, InternalRows, JobOutcome};
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::{LogIndex, Term};
-use beachdb_env::{File, JobId, Lane, OpenMode};
+use beachdb_env::{File, Lane, OpenMode};
 use beachdb_sstable::{Properties, Table};
 use bytes::Bytes;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ const SNAPSHOT_SYNC_BYTES: u64 = 8 << 20;
 /// A snapshot that is being received. Its sstables have new local file numbers and temporary names,
 /// and are not part of the state yet. If this value is dropped, the engine removes the files.
 pub struct SnapshotFiles {
-    place: Place,
+    destination: Destination,
     body: SnapshotBody,
     written: u64,
     checked: Checked,
@@ -46,13 +46,13 @@ type Checked = Arc<Mutex<Vec<TableMeta>>>;
 
 /// Where the files are.
 #[derive(Clone)]
-struct Place {
+struct Destination {
     dir: TableDir,
     /// The local file number of the first sstable.
     first_number: u64,
 }
 
-impl Place {
+impl Destination {
     /// The description of a sent sstable, with its local file number.
     fn meta(&self, sstable: usize, sent: &TableMeta) -> TableMeta {
         TableMeta { number: self.first_number + sstable as u64, ..sent.clone() }
@@ -88,9 +88,16 @@ impl SnapshotFiles {
         check_newer(&cx.memtables, &body)?;
 
         let numbers = cx.versions.take_numbers(body.tables.len() as u64);
-        let place = Place { dir: cx.dir.clone(), first_number: numbers.start };
+        let destination = Destination { dir: cx.dir.clone(), first_number: numbers.start };
         let alive = cx.unused.guard(numbers);
-        Ok(Self { place, body, written: 0, checked: Arc::default(), alive, add_row: Vec::push })
+        Ok(Self {
+            destination,
+            body,
+            written: 0,
+            checked: Arc::default(),
+            alive,
+            add_row: Vec::push,
+        })
     }
 
     /// The description of the snapshot.
@@ -109,7 +116,7 @@ impl SnapshotFiles {
     /// after the other, in order. The job of a chunk that is not the next one, or that exceeds the
     /// stream, fails.
     pub fn write(&mut self, offset: u64, data: Bytes) -> WriteJob {
-        let place = self.place.clone();
+        let destination = self.destination.clone();
         let checked = Arc::clone(&self.checked);
         let total = self.body.stream_bytes();
         let left = total - self.written;
@@ -120,7 +127,7 @@ impl SnapshotFiles {
                 data.len(),
                 self.written
             );
-            return WriteJob { place, checked, pieces: Vec::new(), fault: Some(fault) };
+            return WriteJob { destination, checked, pieces: Vec::new(), fault: Some(fault) };
         }
         self.written += data.len() as u64;
         let mut start = 0;
@@ -133,17 +140,17 @@ impl SnapshotFiles {
                 let data = data.slice((from - offset) as usize..(to - offset) as usize);
                 let steps = |at: u64| (at - start) / SNAPSHOT_SYNC_BYTES;
                 let then = if to == end {
-                    Then::Check(Box::new(self.place.meta(sstable, meta)))
+                    AfterWrite::Check(Box::new(self.destination.meta(sstable, meta)))
                 } else if steps(from) < steps(to) {
-                    Then::Sync
+                    AfterWrite::Sync
                 } else {
-                    Then::Nothing
+                    AfterWrite::Nothing
                 };
                 pieces.push(Piece { sstable, at: from - start, data, then });
             }
             start = end;
         }
-        WriteJob { place, checked, pieces, fault: None }
+        WriteJob { destination, checked, pieces, fault: None }
     }
 
     /// Lets the owner condense the rows while they are read, if they would not fit in memory.
@@ -154,7 +161,7 @@ impl SnapshotFiles {
 
     /// Stages the files, which were checked as they came. Blocks on the disk.
     fn stage(self) -> Result<Box<Staged>, InstallFault> {
-        let Self { place, body, written, checked, alive, add_row } = self;
+        let Self { destination, body, written, checked, alive, add_row } = self;
 
         // 1. Make every check before the first rename, so that a refused snapshot leaves only
         //    temporary files.
@@ -172,20 +179,20 @@ impl SnapshotFiles {
             return Err(InstallFault::Refused(fault));
         }
         // Sstables whose keys were not described may turn out to overlap.
-        let next_file = place.first_number + of as u64;
+        let next_file = destination.first_number + of as u64;
         let state = body.state(next_file, metas).map_err(InstallFault::Refused)?;
 
         // 2. Give the files their names. No manifest lists them yet, so after a crash the next
         //    open removes them.
         for i in 0..of {
-            let path = place.path(i);
-            place.dir.disk.rename(&tmp(&path), &path).map_err(EngineError::from)?;
+            let path = destination.path(i);
+            destination.dir.disk.rename(&tmp(&path), &path).map_err(EngineError::from)?;
         }
         // Writing the new manifest syncs this directory too, but the names must not depend on that.
-        place.dir.disk.sync_dir(&place.dir.path).map_err(EngineError::from)?;
+        destination.dir.disk.sync_dir(&destination.dir.path).map_err(EngineError::from)?;
 
         // 3. Read the internal rows in this job, because the loop needs them and must not block.
-        let version = Version::new(state.tables.values().map(|meta| place.dir.sstable(meta)));
+        let version = Version::new(state.tables.values().map(|meta| destination.dir.sstable(meta)));
         let mut rows = InternalRows::new();
         for row in read_internal_rows(&Memtable::new(), Vec::new(), &version, state.last_seq) {
             // A slice would keep the value's whole block in memory.
@@ -201,11 +208,11 @@ struct Piece {
     /// Offset in the sstable's file.
     at: u64,
     data: Bytes,
-    then: Then,
+    then: AfterWrite,
 }
 
 /// What is done when a piece is written.
-enum Then {
+enum AfterWrite {
     Nothing,
     /// Sync the data so far. One large sync at the end would delay a leader's log on the same disk.
     Sync,
@@ -215,7 +222,7 @@ enum Then {
 
 /// Writes a piece of the stream; pure, for [`Lane::Maintenance`].
 pub struct WriteJob {
-    place: Place,
+    destination: Destination,
     checked: Checked,
     pieces: Vec<Piece>,
     fault: Option<String>,
@@ -229,15 +236,15 @@ impl WriteJob {
             return Err(InstallFault::Refused(fault));
         }
         for Piece { sstable, at, data, then } in self.pieces {
-            let path = tmp(&self.place.path(sstable));
+            let path = tmp(&self.destination.path(sstable));
             let mode = if at == 0 { OpenMode::CreateNew } else { OpenMode::ReadWrite };
-            let file = self.place.dir.disk.open(&path, mode).map_err(EngineError::from)?;
+            let file = self.destination.dir.disk.open(&path, mode).map_err(EngineError::from)?;
             file.write_at(at, &data).map_err(EngineError::from)?;
             match then {
-                Then::Nothing => {}
-                Then::Sync if beachdb_base::planted!(InstallNotSynced) => {}
-                Then::Sync => file.sync_data().map_err(EngineError::from)?,
-                Then::Check(meta) => {
+                AfterWrite::Nothing => {}
+                AfterWrite::Sync if beachdb_base::planted!(InstallNotSynced) => {}
+                AfterWrite::Sync => file.sync_data().map_err(EngineError::from)?,
+                AfterWrite::Check(meta) => {
                     let meta = check_sstable(file, *meta)?;
                     self.checked.lock().unwrap_or_else(PoisonError::into_inner).push(meta);
                 }
@@ -341,11 +348,11 @@ pub(crate) struct Incoming {
 
 enum Stage {
     /// A job is checking the files.
-    Checking(JobId),
+    Checking,
     /// The files are checked, and the install waits for a flush to return the manifest.
     Checked(Box<Staged>),
     /// A job is writing the new manifest.
-    Installing(JobId, Box<Staged>),
+    Installing(Box<Staged>),
     /// A sync or write failed: the process stops. Whether the files count is decided at the next
     /// open.
     Failed { _staged: Option<Box<Staged>> },
@@ -364,55 +371,54 @@ impl Incoming {
         let checked = check_newer(&cx.memtables, &files.body).map_err(InstallFault::Refused);
         let work = move || Output::Staged(checked.and_then(|()| files.stage()));
         // The job uses the lane of flushes, so a running flush job ends first.
-        self.stage = Some(Stage::Checking(cx.jobs.submit(Lane::Flush, work)));
+        cx.jobs.submit(Lane::Flush, work);
+        self.stage = Some(Stage::Checking);
     }
 
     /// Writes the manifest of a checked snapshot, once no job has the old one.
     pub fn write_manifest(&mut self, cx: &mut Context) {
         match self.stage.take() {
             Some(Stage::Checked(mut staged)) if !cx.versions.is_writing() => {
-                let job = cx.versions.write_snapshot(&cx.jobs, &mut staged.state);
-                self.stage = Some(Stage::Installing(job, staged));
+                cx.versions.write_snapshot(&cx.jobs, &mut staged.state);
+                self.stage = Some(Stage::Installing(staged));
             }
             stage => self.stage = stage,
         }
     }
 
-    /// Whether this is the result of the install's job.
-    pub fn awaits(&self, id: JobId, output: &Output) -> bool {
-        match (&self.stage, output) {
-            (Some(Stage::Checking(job)), Output::Staged(_))
-            | (Some(Stage::Installing(job, _)), Output::Written(_)) => *job == id,
-            _ => false,
-        }
-    }
-
-    pub fn job_done(
+    /// Takes the result of the job that stages the files.
+    pub fn staged(
         &mut self,
-        cx: &mut Context,
-        output: Output,
+        result: Result<Box<Staged>, InstallFault>,
     ) -> Result<JobOutcome, EngineError> {
-        match (self.stage.take(), output) {
-            (_, Output::Staged(Ok(staged))) => {
+        let Some(Stage::Checking) = self.stage.take() else {
+            unreachable!("the install has a job")
+        };
+        match result {
+            Ok(staged) => {
                 self.stage = Some(Stage::Checked(staged));
                 Ok(JobOutcome::Nothing)
             }
-            (_, Output::Staged(Err(InstallFault::Refused(reason)))) => Ok(self.refuse(reason)),
-            (_, Output::Staged(Err(InstallFault::Fatal(error)))) => {
+            Err(InstallFault::Refused(reason)) => Ok(self.refuse(reason)),
+            Err(InstallFault::Fatal(error)) => {
                 self.stage = Some(Stage::Failed { _staged: None });
                 Err(error)
             }
-            (Some(Stage::Installing(_, staged)), Output::Written(done)) => {
-                match cx.versions.take_back(done) {
-                    Ok(()) => Ok(self.replace_all(cx, *staged)),
-                    Err(e) if e.is_disk_full() => Ok(self.refuse(e.to_string())),
-                    Err(e) => {
-                        self.stage = Some(Stage::Failed { _staged: Some(staged) });
-                        Err(e)
-                    }
-                }
+        }
+    }
+
+    /// Takes the result of the job that writes the new manifest.
+    pub fn written(&mut self, cx: &mut Context, done: Written) -> Result<JobOutcome, EngineError> {
+        let Some(Stage::Installing(staged)) = self.stage.take() else {
+            unreachable!("the install has the manifest")
+        };
+        match cx.versions.take_back(done) {
+            Ok(()) => Ok(self.replace_all(cx, *staged)),
+            Err(e) if e.is_disk_full() => Ok(self.refuse(e.to_string())),
+            Err(e) => {
+                self.stage = Some(Stage::Failed { _staged: Some(staged) });
+                Err(e)
             }
-            _ => unreachable!("the install awaits this job"),
         }
     }
 
@@ -448,7 +454,7 @@ impl Incoming {
         stats.installs_failed = self.failures;
         stats.install_state = match self.stage {
             None => "idle",
-            Some(Stage::Checking(_)) => "checking",
+            Some(Stage::Checking) => "checking",
             Some(Stage::Checked(_)) => "waiting for a flush",
             Some(Stage::Installing(..)) => "installing",
             Some(Stage::Failed { .. }) => "failed",

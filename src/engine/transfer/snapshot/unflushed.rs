@@ -9,7 +9,7 @@ use super::{FileSnapshot, Outgoing, Pin, describe};
 use crate::EngineError;
 use crate::context::Context;
 use crate::flush::BuildJob;
-use crate::manifest::edit::{RangeDelete, VersionEdit};
+use crate::manifest::edit::VersionEdit;
 use crate::manifest::state::State;
 use crate::manifest::version::Version;
 use beachdb_base::LogIndex;
@@ -34,14 +34,7 @@ impl UnflushedSnapshot {
 
         let mut flushes = Vec::new();
         for (frozen, number) in cx.memtables.frozen().range(..=last).zip(state.next_file..) {
-            let deletes = frozen.memtable.range_deletes().iter();
-            let edit = VersionEdit {
-                applied: Some(frozen.applied),
-                last_seq: Some(frozen.last_seq),
-                next_file: Some(number + 1),
-                range_deletes: deletes.map(|delete| RangeDelete::clone(delete)).collect(),
-                ..VersionEdit::default()
-            };
+            let edit = VersionEdit { next_file: Some(number + 1), ..frozen.edit() };
             flushes.push((BuildJob::new(cx, frozen, number), edit));
         }
         Some(Self { state, version: Arc::clone(cx.versions.current()), flushes, outgoing })

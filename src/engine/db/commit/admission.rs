@@ -10,13 +10,13 @@ const SPACE_WAIT_NS: u64 = 5_000_000_000;
 
 impl Lead<'_> {
     /// Measures the free space if that is due, and retries the work that waited for space.
-    pub(super) fn look_at_space(&self, bytes: u64) {
+    pub(super) fn poll_space(&self, bytes: u64) {
         let inner = self.inner;
-        let (looked, low) = {
+        let (is_measured, low) = {
             let mut space = inner.space();
-            (space.look(&inner.env, bytes), space.low())
+            (space.measure_if_due(&inner.env, bytes), space.low())
         };
-        if !looked {
+        if !is_measured {
             return;
         }
         self.check_directory();
@@ -79,13 +79,13 @@ impl Lead<'_> {
 
     /// Waits while the memtables are full; refuses what needs space while there is none. Returns
     /// the pressure on writers.
-    pub(super) fn make_room(
+    pub(super) fn admit(
         &self,
         group: &mut Vec<Waiting>,
         outcomes: &mut Vec<(u64, Outcome)>,
     ) -> Result<Pressure, Failure> {
         let bytes = group.iter().map(|waiting| waiting.batch.len() as u64).sum();
-        self.look_at_space(bytes);
+        self.poll_space(bytes);
         let inner = self.inner;
         if let Some(reason) = inner.directory().refusal() {
             return Err(Failure::NoSpace(reason, Effect::NotApplied));
