@@ -107,7 +107,7 @@ impl LogRetention {
         self.holds.values().map(|(_, until)| *until).min()
     }
 
-    /// Begins to remove all present entries from the disk. This needs room for a new segment.
+    /// Begins to remove all present entries from the disk. This needs space for a new segment.
     pub fn purge(&mut self, core: &mut Core, space: &Space) {
         if space.is_read_only(core) {
             log::warn!(
@@ -194,9 +194,9 @@ impl LogRetention {
     /// Whether the log is short enough to be kept for followers.
     fn may_hold_log(&self, core: &Core, space: &Space) -> bool {
         let live = core.log.live_bytes();
-        let has_room = || space.free_bytes().is_some_and(|free| free >= live);
+        let has_space = || space.free_bytes().is_some_and(|free| free >= live);
         live <= core.config.max_held_log_bytes
-            || (live <= core.machine.snapshot_bytes() && has_room())
+            || (live <= core.machine.snapshot_bytes() && has_space())
     }
 
     /// Releases the entries up to `to`, which the state machine holds durably.

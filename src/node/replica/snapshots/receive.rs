@@ -71,7 +71,7 @@ pub struct SnapshotReceiveCounters {
     pub bytes: u64,
     /// Bytes that were received again after a loss.
     pub repeated_bytes: u64,
-    /// Chunks that were damaged, came in the wrong order, or found no room.
+    /// Chunks that were damaged, came in the wrong order, or did not fit in the queue.
     pub dropped_chunks: u64,
 }
 

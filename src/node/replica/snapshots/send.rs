@@ -23,7 +23,7 @@
 //!   and later those that the follower still lacks.
 //! - A snapshot forces a flush only if a follower needs one, and there is none that it could take.
 //! - After a failure, the sender backs off for one election timeout, after the next for two, and so
-//!   on up to [`MOST_REST_TIMEOUTS`]. A follower with a full disk refuses each time before it
+//!   on up to [`MAX_BACKOFF_TIMEOUTS`]. A follower with a full disk refuses each time before it
 //!   writes anything, and gets its snapshot soon after it has space. STATUS shows the reason.
 //! - This node's own sstables may be the cause. So those that were being sent are checked at the
 //!   second failure in a row, the fourth, the eighth, and so on. If they are damaged, leadership is
@@ -65,7 +65,7 @@ const GIVE_UP_TIMEOUTS: u64 = 20;
 /// would time out at the same piece.
 const GIVE_UP_ALIVE_TIMEOUTS: u64 = 300;
 /// The longest backoff after failed transfers, in election timeouts.
-const MOST_REST_TIMEOUTS: u64 = 8;
+const MAX_BACKOFF_TIMEOUTS: u64 = 8;
 
 /// Transfers since start-up, for STATUS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
@@ -99,7 +99,7 @@ struct Transfer {
     /// The offset of the last rewind.
     rewound: Option<u64>,
     /// A reported offset that is below an earlier one. It is accepted if the receiver repeats it.
-    doubt: Option<u64>,
+    low_offset: Option<u64>,
     /// `next` at the last question. A receiver that answers with this offset had every piece.
     asked_at: Option<u64>,
     heard_at: Nanos,
@@ -118,7 +118,7 @@ struct Waiting {
 
 /// A follower whose transfers failed.
 #[derive(Clone, Debug)]
-struct Rest {
+struct Retry {
     until: Nanos,
     failures: u32,
     reason: String,
@@ -132,10 +132,10 @@ pub(crate) struct Sender {
     transfers: BTreeMap<ReplicaId, Transfer>,
     waiting: BTreeMap<ReplicaId, Waiting>,
     /// Followers whose last transfer failed, until one succeeds.
-    rests: BTreeMap<ReplicaId, Rest>,
+    retries: BTreeMap<ReplicaId, Retry>,
     /// One of them found damage, and no other node was asked to lead since.
     has_damage: bool,
-    names: u64,
+    started_ids: u64,
     /// A follower needs a snapshot that only a flush can create.
     wants_flush: bool,
     counters: SnapshotSendCounters,
@@ -176,15 +176,15 @@ impl Sender {
 
     /// Who waits, and why, for STATUS.
     pub fn waiting(&self, now: Nanos) -> Vec<WaitingStatus> {
-        let ids: BTreeSet<&ReplicaId> = self.waiting.keys().chain(self.rests.keys()).collect();
+        let ids: BTreeSet<&ReplicaId> = self.waiting.keys().chain(self.retries.keys()).collect();
         let idle = ids.into_iter().filter(|to| !self.transfers.contains_key(to));
         let status = |to: &ReplicaId| {
-            let rest = self.rests.get(to);
+            let retry = self.retries.get(to);
             WaitingStatus {
                 to: to.node.0,
-                failures: rest.map_or(0, |rest| rest.failures),
-                reason: rest.map(|rest| rest.reason.clone()),
-                retry_ms: rest.map_or(0, |rest| rest.until.since(now) / 1_000_000),
+                failures: retry.map_or(0, |retry| retry.failures),
+                reason: retry.map(|retry| retry.reason.clone()),
+                retry_ms: retry.map_or(0, |retry| retry.until.since(now) / 1_000_000),
             }
         };
         idle.map(status).collect()
@@ -192,9 +192,9 @@ impl Sender {
 
     /// A transfer id that is unique on this replica, because each of its leaderships has a
     /// different term.
-    fn name(&mut self, term: Term) -> u64 {
-        self.names += 1;
-        (term.0 << 24) | (self.names & 0xff_ffff)
+    fn next_id(&mut self, term: Term) -> u64 {
+        self.started_ids += 1;
+        (term.0 << 24) | (self.started_ids & 0xff_ffff)
     }
 
     /// The next deadline, if no reply arrives.
@@ -210,17 +210,17 @@ impl Sender {
 
     /// Backs off from a follower, for longer after each failure, and records the reason. Returns
     /// the end of the backoff, and the number of failures in a row.
-    fn rest(
+    fn back_off(
         &mut self,
         now: Nanos,
         to: ReplicaId,
         reason: String,
         election_timeout_ns: u64,
     ) -> (Nanos, u32) {
-        let failures = self.rests.get(&to).map_or(0, |rest| rest.failures) + 1;
-        let backoff = Backoff::up_to_factor(election_timeout_ns, MOST_REST_TIMEOUTS);
+        let failures = self.retries.get(&to).map_or(0, |retry| retry.failures) + 1;
+        let backoff = Backoff::up_to_factor(election_timeout_ns, MAX_BACKOFF_TIMEOUTS);
         let until = now.plus(backoff.delay_ns(failures - 1));
-        self.rests.insert(to, Rest { until, failures, reason });
+        self.retries.insert(to, Retry { until, failures, reason });
         (until, failures)
     }
 
@@ -228,7 +228,7 @@ impl Sender {
     pub fn clear(&mut self) {
         self.transfers.clear();
         self.waiting.clear();
-        self.rests.clear();
+        self.retries.clear();
         self.has_damage = false;
         self.wants_flush = false;
     }
@@ -246,7 +246,7 @@ impl Sender {
             }
             return;
         }
-        let not_before = self.rests.get(&to).map_or(Nanos::ZERO, |rest| rest.until);
+        let not_before = self.retries.get(&to).map_or(Nanos::ZERO, |retry| retry.until);
         self.waiting.insert(to, Waiting { session, not_before });
         self.start_transfers(core, step);
     }
@@ -276,12 +276,12 @@ impl Sender {
                 // The durable state is too large to describe, and a flush would only add to it.
                 let reason = "this node has too many tables for a snapshot: delete much data, or move it to another cluster";
                 let timeout = core.config.raft.election_timeout_ns;
-                let (not_before, _) = self.rest(step.now, to, reason.to_owned(), timeout);
+                let (not_before, _) = self.back_off(step.now, to, reason.to_owned(), timeout);
                 self.waiting.insert(to, Waiting { session, not_before });
                 continue;
             };
             self.waiting.remove(&to);
-            let id = self.name(core.raft.term());
+            let id = self.next_id(core.raft.term());
             let meta = Arc::clone(&source.meta);
             log::info!(
                 "snapshot: sending entry={} bytes={} to={to} transfer={id}",
@@ -306,7 +306,7 @@ impl Sender {
         self.read_pieces(core, step.now);
     }
 
-    /// Reads the next pieces, as far as the windows have room and the pace lets them through.
+    /// Reads the next pieces, as far as the windows and the pace allow.
     fn read_pieces(&mut self, core: &mut Core, now: Nanos) {
         let piece = self.pace.piece(core.config.snapshot_chunk_bytes as u64);
         while self.pace.open_at() <= now {
@@ -426,7 +426,7 @@ impl Sender {
         to: ReplicaId,
     ) {
         self.waiting.remove(&to);
-        self.rests.remove(&to);
+        self.retries.remove(&to);
         if let Some(transfer) = self.transfers.remove(&to) {
             let all = transfer.acked == transfer.bytes();
             self.counters.completed += u64::from(all);
@@ -446,7 +446,7 @@ impl Sender {
         let index = transfer.source.meta.index;
         let reason = format!("the snapshot of entry {index} {how}");
         let timeout = core.config.raft.election_timeout_ns;
-        let (until, failures) = self.rest(step.now, to, reason, timeout);
+        let (until, failures) = self.back_off(step.now, to, reason, timeout);
         let retry_ms = until.since(step.now) / 1_000_000;
         log::warn!("snapshot: not sent entry={index} to={to} reason={how:?} retry_ms={retry_ms}");
         self.counters.failed += 1;
@@ -491,11 +491,11 @@ impl Sender {
                 self.ask_receiver(step, to, question);
             }
         }
-        if !self.rests.is_empty() {
+        if !self.retries.is_empty() {
             let followers = core.raft.status().followers;
             let needs = |f: &FollowerStatus| f.state != ProgressState::Replicate;
             let in_need = |to| followers.iter().any(|f| f.replica == to && needs(f));
-            self.rests.retain(|to, _| in_need(*to));
+            self.retries.retain(|to, _| in_need(*to));
         }
         self.start_transfers(core, step);
         self.read_pieces(core, step.now);
@@ -538,7 +538,7 @@ impl Transfer {
             reading: None,
             sends_meta: true,
             rewound: None,
-            doubt: None,
+            low_offset: None,
             asked_at: None,
             heard_at: now,
             moved_at: now,
@@ -576,7 +576,7 @@ impl Transfer {
             self.acked = offset;
             self.moved_at = now;
             self.rewound = None;
-            self.doubt = None;
+            self.low_offset = None;
             if self.next < offset {
                 self.rewind(offset);
             }
@@ -592,8 +592,8 @@ impl Transfer {
         // The receiver may have restarted, and `acked` may come from a delayed reply of its earlier
         // process. A single low offset may be delayed itself, but a receiver that waits there
         // repeats it.
-        let restarted = offset < self.acked && self.doubt == Some(offset);
-        self.doubt = Some(offset);
+        let restarted = offset < self.acked && self.low_offset == Some(offset);
+        self.low_offset = Some(offset);
         let lost = offset < self.next && (offset == self.acked || offset == 0 || restarted);
         if !lost || self.rewound == Some(offset) {
             return false;
