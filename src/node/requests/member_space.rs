@@ -38,7 +38,7 @@ struct Report {
     at: Nanos,
     /// The report is fresh for this long. A member with a long election timeout pulses rarely.
     fresh_ns: u64,
-    room_bytes: u64,
+    space_bytes: u64,
     /// The member has applied at least this many of the bytes that this node has logged.
     covered_bytes: u64,
     /// An entry, and the value of `covered_bytes` after the member has applied it.
@@ -61,7 +61,7 @@ const fn timeout_ns(replica: &Replica) -> u64 {
 impl Report {
     /// Whether it has space for `bytes`, after the entries that it had not applied yet.
     fn has_space_after_log(&self, replica: &Replica, bytes: u64) -> bool {
-        replica.space.all_logged_bytes() - self.covered_bytes + bytes <= self.room_bytes
+        replica.space.all_logged_bytes() - self.covered_bytes + bytes <= self.space_bytes
     }
 }
 
@@ -82,12 +82,12 @@ impl MemberSpace {
             Some(old) if pulse.applied < last => (old.next.1, end),
             _ => (logged, end),
         };
-        let room_bytes = pulse.room.map_or(u64::MAX, |room| room.bytes);
+        let space_bytes = pulse.room.map_or(u64::MAX, |room| room.bytes);
         let fresh_ns = timeout_ns(replica).max(pulse.election_timeout_ns.unwrap_or(0));
-        self.reports.insert(from, Report { at: now, fresh_ns, room_bytes, covered_bytes, next });
+        self.reports.insert(from, Report { at: now, fresh_ns, space_bytes, covered_bytes, next });
     }
 
-    /// Records a refused put of `bytes`. Small puts are ignored, because a follower without room
+    /// Records a refused put of `bytes`. Small puts are ignored, because a follower without space
     /// for one is already freeing space.
     pub const fn note_refusal(&mut self, now: Nanos, bytes: usize) {
         if bytes >= LARGE_WRITE_BYTES && bytes as u64 >= self.wanted_bytes(now) {
@@ -109,32 +109,32 @@ impl MemberSpace {
         bytes: usize,
     ) -> Option<Shortage> {
         let all_bytes = (replica.raft().uncommitted_bytes() + ahead + bytes) as u64;
-        let lacks_room = |report: &Report| !report.has_space_after_log(replica, all_bytes);
-        if !self.reports.values().any(lacks_room) || !replica.leads() {
+        let lacks_space = |report: &Report| !report.has_space_after_log(replica, all_bytes);
+        if !self.reports.values().any(lacks_space) || !replica.leads() {
             return None;
         }
 
-        let node = self.needed_voter(now, replica, 0, lacks_room)?;
-        let is_full = |report: &Report| report.room_bytes < bytes as u64;
+        let node = self.needed_voter(now, replica, 0, lacks_space)?;
+        let is_full = |report: &Report| report.space_bytes < bytes as u64;
         let full = self.needed_voter(now, replica, GONE_NS, is_full);
         Some(full.map_or(Shortage::Passing(node), Shortage::Lasting))
     }
 
-    /// Returns a voter that `lacks_room`, if the voters with room do not form a majority. An
+    /// Returns a voter that `lacks_space`, if the voters with space do not form a majority. An
     /// unreachable voter counts as having space until it has been silent for `patience_ns`.
     fn needed_voter(
         &self,
         now: Nanos,
         replica: &Replica,
         patience_ns: u64,
-        lacks_room: impl Fn(&Report) -> bool,
+        lacks_space: impl Fn(&Report) -> bool,
     ) -> Option<NodeId> {
         // A saturated link delays the pulses.
         let replies = |voter: ReplicaId| {
             replica.raft().status().followers.iter().any(|it| it.replica == voter && it.recent)
         };
 
-        let (mut voters, mut with_room, mut lacking) = (0, 0, None);
+        let (mut voters, mut with_space, mut lacking) = (0, 0, None);
         for voter in replica.raft().membership().voters() {
             voters += 1;
             let report = self.reports.get(&voter);
@@ -142,17 +142,17 @@ impl MemberSpace {
             let is_linked = replica.peers().is_linked(voter);
 
             match report.filter(|it| is_linked && silent_ns < it.fresh_ns) {
-                Some(report) if lacks_room(report) => lacking = Some(voter.node),
-                Some(_) => with_room += 1,
-                None if voter == replica.id() || silent_ns < patience_ns => with_room += 1,
-                None if is_linked && replies(voter) => with_room += 1,
+                Some(report) if lacks_space(report) => lacking = Some(voter.node),
+                Some(_) => with_space += 1,
+                None if voter == replica.id() || silent_ns < patience_ns => with_space += 1,
+                None if is_linked && replies(voter) => with_space += 1,
                 // Its link may be back soon, and a put would then still be in the log.
-                None if silent_ns < GONE_NS && report.is_some_and(&lacks_room) => {
+                None if silent_ns < GONE_NS && report.is_some_and(&lacks_space) => {
                     lacking = Some(voter.node);
                 }
                 None => {}
             }
         }
-        lacking.filter(|_| with_room <= voters / 2)
+        lacking.filter(|_| with_space <= voters / 2)
     }
 }

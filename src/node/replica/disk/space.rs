@@ -29,14 +29,14 @@
 //! when it has used half of the reserve, because it needs the rest to free space. Open scans keep
 //! old versions, so their snapshots are released whenever the low free space has halved again.
 //!
-//! The reserve of a small volume does not cover the largest write. Without room to log and flush a
-//! large put, a leader refuses it. A follower drops it, and counts as low until it has that room or
-//! a new leader. After five seconds, it logs the entry anyway if that has not been committed
-//! without it.
+//! The reserve of a small volume does not cover the largest write. A leader refuses a large put
+//! unless it has the [space to log and flush it](PutCost). A follower drops such a put, and counts
+//! as low until it has that space or a new leader. After five seconds, it logs the entry anyway if
+//! that has not been committed without it.
 //!
-//! A dropped put blocks all later entries. So each follower reports its room, and the leader
-//! [refuses](crate::requests::member_space) a put that the majority would drop. After a large one,
-//! its followers free space as if they were low, but they do not count as full.
+//! A dropped put blocks all later entries. So each follower reports its space for puts, and the
+//! leader [refuses](crate::requests::member_space) a put that the majority would drop. After a
+//! large one, its followers free space as if they were low, but they do not count as full.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
@@ -49,7 +49,7 @@
 //! has space ([`leadership`](crate::cluster::leadership)). If its log is full, the node reports
 //! that to Raft ([`Raft::log_is_full`](beachdb_raft::Raft::log_is_full)). Such a leader steps down
 //! after an election timeout (pitfall 20). Nodes with full logs can be elected, because their
-//! reserve has room for terms and votes. Otherwise no node would lead and accept deletes.
+//! reserve has space for terms and votes. Otherwise no node would lead and accept deletes.
 
 use super::data_dir::{LiveFiles, may_come_from_loss};
 use crate::replica::Phase;
@@ -72,7 +72,7 @@ use std::path::Path;
 
 /// When a write refused for lack of space should be tried again.
 pub(crate) const RETRY_AFTER_MS: u32 = 1_000;
-/// The reserve has room for smaller writes.
+/// The reserve has space for smaller writes.
 pub(crate) const LARGE_WRITE_BYTES: usize = 1 << 20;
 const CHECK_EVERY_NS: u64 = 1_000_000_000;
 /// The part of the reserve that even an empty node needs. The largest write may arrive just after
@@ -82,7 +82,7 @@ const LOG_RETRY_NS: u64 = 100_000_000;
 /// After space has been low for this long, the node gives up all space that it can do without.
 const LOW_FOR_LONG_NS: u64 = 5_000_000_000;
 
-/// Whether a follower without room drops this write. The leader must judge it in the same way.
+/// Whether a follower without space drops this write. The leader must judge it in the same way.
 pub(crate) fn is_put(batch: &BatchRef<'_>, txn: Option<&Txn>) -> bool {
     txn.map_or_else(|| batch.internal().is_none() && !batch.needs_no_space(), Txn::has_puts)
 }
@@ -93,12 +93,12 @@ pub(crate) struct Space {
     reserve: Reserve,
     /// The most space that the data has needed to be rewritten since the start.
     needed_bytes: u64,
-    /// The large entry for which this follower lacks room.
+    /// The large entry for which this follower lacks space.
     awaited: Option<Awaited>,
     /// The leader that has refused a large put, and the size of this put.
     wanted: Option<(ReplicaId, u64)>,
     /// The node frees space for that put, but does not count as full.
-    is_making_room: bool,
+    frees_for_put: bool,
     /// Whether the applied data should be flushed, because that may free space.
     flush: bool,
     /// Whether a measurement was ever attempted.
@@ -161,9 +161,30 @@ impl Free {
     }
 }
 
-fn memtable_bytes(core: &Core) -> u64 {
-    let stats = core.machine.stats();
-    stats.memtable_bytes + stats.frozen_bytes
+/// The free space that puts need: their size for the log, and again for their flush. The memtables
+/// are flushed first.
+#[derive(Clone, Copy)]
+struct PutCost {
+    memtable_bytes: u64,
+}
+
+impl PutCost {
+    fn of(core: &Core) -> Self {
+        Self { memtable_bytes: core.machine.memtable_bytes() }
+    }
+
+    const fn space_for(self, put_bytes: u64) -> u64 {
+        self.memtable_bytes + 2 * put_bytes
+    }
+
+    /// The inverse of [`PutCost::space_for`].
+    const fn puts_in(self, free_bytes: u64) -> u64 {
+        free_bytes.saturating_sub(self.memtable_bytes) / 2
+    }
+}
+
+fn bytes_of(entries: &[Entry]) -> u64 {
+    entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
 
 /// The result of the job that runs every second.
@@ -183,7 +204,7 @@ impl Space {
             needed_bytes: LEAST_NEEDED_BYTES,
             awaited: None,
             wanted: None,
-            is_making_room: false,
+            frees_for_put: false,
             flush: false,
             was_checked: false,
             log_full: false,
@@ -225,15 +246,17 @@ impl Space {
     }
 
     /// When the next measurement is due. Fast writers could use up the reserve within a second, so
-    /// it is due at once when the log has taken a good part of the room that was left.
+    /// it is due at once when the log has taken a good part of the headroom above it.
     fn check_at(&self) -> Nanos {
         let reserve = self.reserve.usual_bytes();
-        let room = self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(reserve));
+        let headroom = self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(reserve));
         let outgrows_file =
             self.needed_bytes < reserve && self.logged_bytes > self.needed_bytes / 4;
         if self.check.is_some() {
             Nanos::MAX
-        } else if outgrows_file || reserve > 0 && self.logged_bytes > (room / 4).max(reserve / 8) {
+        } else if outgrows_file
+            || reserve > 0 && self.logged_bytes > (headroom / 4).max(reserve / 8)
+        {
             Nanos::ZERO
         } else {
             self.next_check
@@ -252,7 +275,7 @@ impl Space {
         }
         self.reserve.measured(bytes);
         self.reserve.measured_inodes(inodes);
-        self.is_making_room = self.can_make_room(core);
+        self.frees_for_put = self.can_free_for_put(core);
         self.flush = self.is_short();
         if !self.is_low() {
             self.release_scans_below = self.reserve.usual_bytes() / 2;
@@ -275,8 +298,7 @@ impl Space {
     /// Whether the log could not store these entries anyway. A low follower that catches up may
     /// receive more at once than it has free, and the attempt would take the engine's last space.
     pub fn cannot_log(&self, core: &Core, entries: &[Entry]) -> bool {
-        let bytes = || entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>();
-        let lacks = |free: u64| bytes() > free.saturating_add(core.config.segment_bytes);
+        let lacks = |free: u64| bytes_of(entries) > free.saturating_add(core.config.segment_bytes);
         self.is_low() && self.free_now(core).is_some_and(lacks)
     }
 
@@ -314,7 +336,7 @@ impl Space {
 
         let before_stop = free.saturating_sub(self.kept_from_puts());
         let in_any_case = (self.low_log_bytes() / 4 * 3).saturating_sub(self.logged_while_low);
-        let flushable = free.saturating_sub(memtable_bytes(core)) / 2;
+        let flushable = PutCost::of(core).puts_in(free);
         before_stop.max(in_any_case).min(flushable.max(LARGE_WRITE_BYTES as u64 - 1))
     }
 
@@ -332,9 +354,9 @@ impl Space {
         self.wanted.filter(|(leader, _)| core.raft.leader() == Some(*leader)).map_or(0, |it| it.1)
     }
 
-    /// Whether this follower lacks room for that put, and may be able to free enough for the
+    /// Whether this follower lacks space for that put, and may be able to free enough for the
     /// client's next attempt.
-    fn can_make_room(&self, core: &Core) -> bool {
+    fn can_free_for_put(&self, core: &Core) -> bool {
         let bytes = self.wanted_bytes(core);
         if bytes <= self.space_for_puts(core) {
             return false;
@@ -345,14 +367,14 @@ impl Space {
         needed <= self.free_bytes().unwrap_or(0) + core.log.live_bytes() + old_bytes
     }
 
-    /// Whether the node frees space, because it is low or makes room for a put.
+    /// Whether the node frees space, because it is low or for a refused put.
     pub const fn is_short(&self) -> bool {
-        self.is_low() || self.is_making_room
+        self.is_low() || self.frees_for_put
     }
 
-    /// Whether the node drops old versions, because it is read-only or makes room for a put.
+    /// Whether the node drops old versions, because it is read-only or for a refused put.
     pub fn drops_history(&self, core: &Core) -> bool {
-        self.is_read_only(core) || self.is_making_room && !core.is_running_leader()
+        self.is_read_only(core) || self.frees_for_put && !core.is_running_leader()
     }
 
     /// The measured free space without what was written since; `None` if there is no reserve.
@@ -378,22 +400,20 @@ impl Space {
     /// raises its reserve to the needed space, so that it counts as low and frees space.
     pub fn await_space(&mut self, core: &Core, term: Term, append: &Append, large: &Entry) -> bool {
         let Some(free) = self.free_now(core) else { return true };
-        let bytes_of = |all: &[Entry]| all.iter().map(|it| it.payload.len() as u64).sum::<u64>();
-        let unflushed = bytes_of(&unapplied_entries(core)) + memtable_bytes(core);
         let logged = bytes_of(&append.entries);
-        let bytes = 2 * logged + unflushed;
+        let bytes = PutCost::of(core).space_for(logged) + bytes_of(&unapplied_entries(core));
         if free >= bytes {
             return true;
         }
 
         // If the majority needs this node, all later writes wait too, and so do the deletes that
-        // could make room.
+        // could free space.
         if self.awaits_space_for_long() && large.index > append.commit && free >= logged {
             return true;
         }
 
         if !self.is_low() {
-            // The time in which it has made room for another put does not count as waiting.
+            // The time in which it has freed space for another put does not count as waiting.
             (self.low_since, self.is_low_for_long) = (None, false);
         }
         self.awaited = Some(Awaited { term, entry: (large.index, large.term), bytes });
@@ -401,7 +421,7 @@ impl Space {
         false
     }
 
-    /// Whether a follower has freed all the space that it can, and still lacks room for an entry.
+    /// Whether a follower has freed all the space that it can, and still lacks space for an entry.
     pub const fn awaits_space_for_long(&self) -> bool {
         self.awaited.is_some() && self.is_low_for_long
     }
@@ -579,10 +599,9 @@ impl Space {
             Ok(free) => {
                 self.measured(core, now, free);
                 // The log's spare segments must not make the space low again.
-                let room = free.bytes.saturating_sub(core.config.reserve_bytes);
-                let room = room.saturating_sub(self.wanted_bytes(core).saturating_mul(2));
-                let room = (!self.is_short()).then_some(room);
-                let segments = core.log.allow_spares(room);
+                let budget = free.bytes.saturating_sub(core.config.reserve_bytes);
+                let budget = budget.saturating_sub(self.wanted_bytes(core).saturating_mul(2));
+                let segments = core.log.allow_spares((!self.is_short()).then_some(budget));
                 if self.is_low() {
                     self.reserve.add(segments * core.config.segment_bytes);
                 }
