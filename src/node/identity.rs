@@ -18,9 +18,10 @@
 
 use crate::directory::rejoin::DAMAGED;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
-use crate::replica::disk::{moved_keys, note};
+use crate::replica::disk::{files, moved_keys, note};
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, checksum};
+use beachdb_engine::checkpoint::ENGINE_DIR;
 use beachdb_env::{Disk, IoError, LockGuard, OpenMode};
 use std::fmt::Write as _;
 use std::io;
@@ -40,9 +41,11 @@ const PLAIN_VERSION: u32 = 1;
 pub(crate) const TEMP_NAME: &str = "IDENTITY.tmp";
 /// Locked by whoever works in the directory.
 pub(crate) const LOCK_NAME: &str = "LOCK";
+/// The directory of the Raft log.
+pub(crate) const LOG_DIR: &str = "raft";
 /// The directories with a replica's data. Each may be a separate mount, which exists before the
 /// data does.
-pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
+pub(crate) const PARTS: [&str; 2] = [ENGINE_DIR, LOG_DIR];
 /// The directory that ext4 creates at its top level. Only root can read it.
 pub(crate) const LOST_FOUND: &str = "lost+found";
 /// Names that do not count as data: the files of an interrupted first start and of a new ext4, and
@@ -263,6 +266,13 @@ pub enum IdentityError {
     },
 }
 
+impl IdentityError {
+    /// Whether IDENTITY is missing or damaged, so that the operator may state its content.
+    pub(crate) const fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Io(_) | Self::Corrupt { .. })
+    }
+}
+
 /// The file's content: who it is, and what is under way.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct IdentityFile {
@@ -383,7 +393,7 @@ impl Identity {
             let file = IdentityFile::read(disk, &path)?;
             let beginning = file.beginning;
             let found = file.into_settled(&path)?;
-            found.check_is(&wanted, &path)?;
+            found.check_is(Some(&wanted.cluster_id), Some(wanted.node_id), &path)?;
             return Ok((found, beginning));
         }
         if let Some(entry) = first_data(disk, dir)? {
@@ -394,15 +404,25 @@ impl Identity {
         Ok((file.identity, true))
     }
 
-    pub(crate) fn check_is(&self, wanted: &Self, path: &Path) -> Result<(), IdentityError> {
+    /// Refuses the identity of another cluster or node. `None` accepts any.
+    fn check_is(
+        &self,
+        cluster_id: Option<&str>,
+        node_id: Option<NodeId>,
+        path: &Path,
+    ) -> Result<(), IdentityError> {
         let foreign = |what, expected: String, found: String| {
             Err(IdentityError::Foreign { path: path.to_path_buf(), what, expected, found })
         };
-        if self.cluster_id != wanted.cluster_id {
-            return foreign("cluster-id", wanted.cluster_id.clone(), self.cluster_id.clone());
+        if let Some(expected) = cluster_id
+            && expected != self.cluster_id
+        {
+            return foreign("cluster-id", expected.to_owned(), self.cluster_id.clone());
         }
-        if self.node_id != wanted.node_id {
-            return foreign("node-id", wanted.node_id.to_string(), self.node_id.to_string());
+        if let Some(expected) = node_id
+            && expected != self.node_id
+        {
+            return foreign("node-id", expected.to_string(), self.node_id.to_string());
         }
         Ok(())
     }
@@ -554,18 +574,21 @@ impl IdentityFile {
         Self::decode(path, &text)
     }
 
+    /// Reads the file, and checks it against the values that the operator has stated.
+    pub(crate) fn read_as_stated(
+        disk: &dyn Disk,
+        path: &Path,
+        cluster_id: Option<&str>,
+        node_id: Option<NodeId>,
+    ) -> Result<Self, IdentityError> {
+        let file = Self::read(disk, path)?;
+        file.identity.check_is(cluster_id, node_id, path)?;
+        Ok(file)
+    }
+
     /// Writes the file atomically, and replaces an existing one.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
-        let temp = dir.join(TEMP_NAME);
-        if disk.exists(&temp)? {
-            disk.remove(&temp)?;
-        }
-        let file = disk.open(&temp, OpenMode::CreateNew)?;
-        file.write_at(0, self.encode().as_bytes())?;
-        file.sync_data()?;
-        disk.rename(&temp, &dir.join(NAME))?;
-        disk.sync_dir(dir)?;
-        Ok(())
+        Ok(files::replace(disk, dir, NAME, self.encode().as_bytes())?)
     }
 }
 
@@ -745,15 +768,17 @@ mod tests {
     #[test]
     fn pitfall_31_another_cluster_or_node_is_refused_by_name() {
         let found = identity();
-        let other = Identity { cluster_id: "lake".into(), ..identity() };
-        let error = found.check_is(&other, Path::new("I")).unwrap_err().to_string();
+        let error = found
+            .check_is(Some("lake"), Some(found.node_id), Path::new("I"))
+            .unwrap_err()
+            .to_string();
         assert_eq!(
             error,
             "I: this directory belongs to cluster-id beach, but beachd was started with cluster-id lake: \
              correct --cluster-id or --data-dir"
         );
-        let other = Identity { node_id: NodeId(4), ..identity() };
-        let error = found.check_is(&other, Path::new("I")).unwrap_err().to_string();
+        let error =
+            found.check_is(Some("beach"), Some(NodeId(4)), Path::new("I")).unwrap_err().to_string();
         assert!(error.contains("node-id 3, but beachd was started with node-id 4"), "{error}");
     }
 

@@ -9,6 +9,7 @@ use super::import::rewind;
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
 use crate::region_dir;
+use crate::replica::disk::files;
 use crate::replica::lineage;
 use beachdb_base::backup::{self, RegionHead, Section};
 use beachdb_base::timeline::Choice;
@@ -16,12 +17,12 @@ use beachdb_base::{ClusterUid, RegionId};
 use beachdb_engine::checkpoint::write_manifest;
 use beachdb_engine::manifest::{State, table_file_name};
 use beachdb_engine::snapshot::{SnapshotBody, unpack};
-use beachdb_env::{Disk, Env, File, IoError, IoResult, OpenMode, Random};
+use beachdb_env::{Env, File, IoError, IoResult, Random};
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-const COPY_BYTES: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 
 /// A backup whose records are intact.
 #[derive(Debug)]
@@ -34,7 +35,7 @@ pub struct BackupFile {
 impl BackupFile {
     /// Reads the whole file, and checks each record.
     pub fn open(file: Arc<dyn File>) -> Result<Self, String> {
-        let input = BufReader::with_capacity(COPY_BYTES, Sequential { file: &*file, offset: 0 });
+        let input = BufReader::with_capacity(READ_BYTES, Sequential { file: &*file, offset: 0 });
         let sections = backup::read_sections(input).map_err(|error| error.to_string())?;
         Ok(Self { file, sections: sections.into_iter().map(Arc::new).collect() })
     }
@@ -103,14 +104,16 @@ impl BackupFile {
         let dir =
             if options.moment().is_some() { target.scratch_dir() } else { target.engine_dir() };
         env.disk.create_dir_all(&dir)?;
-        let copy = |number, sstable| copy(&*env.disk, &sstable, &dir.join(table_file_name(number)));
+        let copy = |number, sstable: StoredTable| {
+            files::copy(&*env.disk, &sstable, sstable.len, &dir.join(table_file_name(number)))
+        };
         let mut state =
             self.unpack(section, copy).map_err(|why| RestoreError::of_source(from, why))?;
         if let Some(at) = options.moment() {
             write_manifest(&env.disk, &dir, &state)?;
             state = rewind(env, from, &dir, target.engine_dir(), at, choice)?;
         }
-        target.finish(&state, section.head.members.clone(), options)
+        target.finish(&state, section.head.members.clone(), options).map(drop)
     }
 
     /// Checks the sstables of a region. `place` returns the file to check for each of them.
@@ -157,17 +160,6 @@ fn plan_of(
         client_address: address(&first.client_address)?,
         ..first.clone()
     })
-}
-
-fn copy(disk: &dyn Disk, from: &StoredTable, to: &Path) -> IoResult<Arc<dyn File>> {
-    let file = disk.open(to, OpenMode::CreateNew)?;
-    let mut buffer = vec![0; COPY_BYTES];
-    for offset in (0..from.len).step_by(COPY_BYTES) {
-        let part = &mut buffer[..(from.len - offset).min(COPY_BYTES as u64) as usize];
-        from.read_exact_at(offset, part)?;
-        file.write_at(offset, part)?;
-    }
-    Ok(file)
 }
 
 /// Reads a file from front to back.

@@ -8,7 +8,7 @@
 //! Invariant: each lease of a key exists, and counts exactly its attachments. A lease that the
 //! source lacks has ended, so it gets [`ENDED_TTL_MS`].
 
-use super::recover::only;
+use super::new_cluster::only;
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
 use beachdb_base::access::{AccessChange, AccessEntry};
@@ -108,7 +108,7 @@ pub fn import(
         add_leases(&mut load, &plan.from, leases, last_seq)?;
         add_rows(&mut load, rows, last_seq)?;
         let state = load.finish((index, Term(1)), last_seq, oldest_readable)?;
-        target.finish(&state, (LogIndex::ZERO, only(target.member())), options)
+        target.finish(&state, (LogIndex::ZERO, only(target.member())), options).map(drop)
     })
 }
 

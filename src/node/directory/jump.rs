@@ -2,8 +2,9 @@
 //!
 //! The first entry of the new cluster has a [`NewHistory`], which follows the time of day unless
 //! the operator has chosen a fixed jump. The directory may wait for days, while another restore
-//! serves. So the first start [renews](renew) the choice.
+//! serves. So the first start [renews](open_log) the choice.
 
+use crate::identity::LOG_DIR;
 use crate::replica::disk::region_dirs::append_entries;
 use crate::{NodeConfig, Replicated, RestoreOptions};
 use beachdb_base::access::AccessEntry;
@@ -24,7 +25,7 @@ use std::path::Path;
 /// The end of the data from which the revision jumps.
 #[derive(Default)]
 pub(super) struct DataEnd {
-    rows: Replicated,
+    pub rows: Replicated,
     last: SequenceNumber,
 }
 
@@ -44,7 +45,7 @@ impl DataEnd {
         max_sessions: usize,
     ) -> Result<Self, DryRunError> {
         let mut replay = DryRun::open(env, dir.join(ENGINE_DIR), max_sessions)?;
-        let entries = LogImage::read_after(env, &dir.join("raft"), replay.machine().applied().0)?;
+        let entries = LogImage::read_after(env, &dir.join(LOG_DIR), replay.machine().applied().0)?;
         for entry in entries.iter().take_while(|entry| entry.index <= through) {
             replay.apply(entry, |_, _| {})?;
         }
@@ -100,19 +101,20 @@ fn plans_in(entries: &[Entry]) -> BTreeSet<Bytes> {
     entries.iter().filter(is_plan).map(|entry| entry.payload.clone()).collect()
 }
 
-/// Repeats the revision jump with the current clock, if the cluster has never had a leader. Any
-/// other log is returned unchanged. The engine has applied the entries up to `applied`. Blocks.
+/// Opens the log of a starting node, whose engine has applied the entries up to `applied`. If the
+/// cluster has never had a leader, it repeats the revision jump with the current clock. Blocks.
 ///
 /// The new history is appended, because a crash must never leave the log without one. It clears the
 /// roster, so the plans of the initial voters follow it again. The next start completes them.
-pub(super) fn renew(
+pub(super) fn open_log(
     env: &Env,
     config: &NodeConfig,
     me: ReplicaId,
     applied: LogIndex,
-    mut log: RaftLog,
-    recovery: RaftLogRecovery,
 ) -> Result<(RaftLog, RaftLogRecovery), RaftLogError> {
+    let dir = config.dir.join(LOG_DIR);
+    let (mut log, recovery) = RaftLog::open(env, &dir, config.segment_bytes)?;
+
     // A leader begins its term with an entry. A restore that keeps the revision skips no terms.
     let (last, last_term) = log.last();
     let Some((set_at, members)) = recovery.memberships.last() else { return Ok((log, recovery)) };
@@ -125,7 +127,6 @@ pub(super) fn renew(
     }
 
     // Earlier starts may have renewed the history too.
-    let dir = config.dir.join("raft");
     let mut own = recovery.memberships.iter().filter(|(_, it)| it.replica(me).is_some());
     let first = own.next().map_or(*set_at, |(at, _)| *at);
     let entries = LogImage::read_after(env, &dir, first.prev())?;

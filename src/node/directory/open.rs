@@ -25,19 +25,20 @@
 //! - The log is *missing*, whatever the engine contains. IDENTITY records whether there was one.
 
 use super::jump;
+use super::new_cluster::{initial_voter, only, voter};
 use super::seed::Seed;
-use super::target::initial_voter;
 use crate::cluster::inquiry::Inquiry;
 use crate::cluster::tokens::MixedTokens;
 use crate::cluster::{formation, readiness};
 use crate::events::Node;
 use crate::identity;
-use crate::identity::{IdentityFile, Origin};
+use crate::identity::{IdentityFile, LOG_DIR, Origin};
 use crate::replica::Parts;
 use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries};
 use crate::{Bootstrap, Identity, IdentityError, NodeConfig, Replicated, RowError};
 use beachdb_base::shell::shell_path;
-use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, Term};
+use beachdb_base::{LogIndex, Membership, Term};
+use beachdb_engine::checkpoint::ENGINE_DIR;
 use beachdb_engine::{Engine, EngineError, EngineOptions};
 use beachdb_env::{Env, IoError};
 use beachdb_raft::LogStore;
@@ -195,8 +196,7 @@ fn begin(
     config: &NodeConfig,
     identity: &Identity,
     log: &mut RaftLog,
-    memberships: &mut Vec<(LogIndex, Membership)>,
-    cluster: &mut ClusterUid,
+    RaftLogRecovery { memberships, cluster, .. }: &mut RaftLogRecovery,
 ) -> Result<(), OpenError> {
     let me = identity.replica();
     let has_none = cluster.is_none();
@@ -222,13 +222,7 @@ fn begin(
         _ if identity.joining => Membership::new(),
         Bootstrap::Join => Membership::new(),
         Bootstrap::Alone => {
-            let mut members = Membership::new();
-            members.insert(Member {
-                replica: me,
-                role: MemberRole::Voter,
-                peer_address: config.peer_address.clone(),
-                client_address: config.client_address.clone(),
-            });
+            let members = only(&voter(me, &config.peer_address, &config.client_address));
             members.check().map_err(|e| wrong(format!("this node's own addresses: {e}")))?;
             form(log);
             members
@@ -309,14 +303,13 @@ fn check_one_region(config: &NodeConfig, env: &Env) -> Result<(), OpenError> {
 fn plan_listed_voters(config: &NodeConfig, env: &Env) -> Result<(), RaftLogError> {
     let Bootstrap::Initial(list) = &config.bootstrap else { return Ok(()) };
     let others = list.iter().filter(|(node, _)| **node != config.node_id);
-    let plans: Vec<_> =
-        others.map(|(node, at)| initial_voter(*node, at).into_bytes().into()).collect();
+    let plans: Vec<_> = others.map(|(node, at)| initial_voter(*node, at)).collect();
     if plans.is_empty() {
         return Ok(());
     }
 
     // No election has happened yet, so the entries continue the term of the restore.
-    let (mut log, found) = RaftLog::open(env, &config.dir.join("raft"), config.segment_bytes)?;
+    let (mut log, found) = RaftLog::open(env, &config.dir.join(LOG_DIR), config.segment_bytes)?;
     let (last, term) = log.last();
     append_entries(&mut log, found.cluster, (last.next(), term), plans);
     log.close_blocking()
@@ -328,16 +321,48 @@ fn has_log(env: &Env, dir: &Path) -> Result<bool, IoError> {
     Ok(env.disk.exists(dir)? && env.disk.list(dir)?.iter().any(|file| is_segment(&file.name)))
 }
 
+impl OpenError {
+    fn of_engine(dir: &Path, error: EngineError) -> Self {
+        if !error.is_corruption() {
+            return error.into();
+        }
+        Self::Damaged { dir: dir.into(), part: "engine", fault: error.into() }
+    }
+
+    fn of_log(dir: &Path, error: RaftLogError) -> Self {
+        if !error.is_corruption() {
+            return error.into();
+        }
+        Self::Damaged { dir: dir.into(), part: "raft log", fault: error.into() }
+    }
+}
+
+fn open_engine(config: &NodeConfig, env: &Env) -> Result<Engine, EngineError> {
+    let mut options = EngineOptions::new(config.dir.join(ENGINE_DIR));
+    options.memtable_bytes = config.memtable_bytes;
+    options.cache_bytes = config.cache_bytes;
+    options.compression = config.compression;
+    options.compaction = config.compaction;
+    if config.reserve_bytes > 0 {
+        // A full node must be able to rewrite any sstable within its reserve.
+        let table_bytes = &mut options.compaction.table_bytes;
+        *table_bytes = (*table_bytes).min(config.reserve_bytes / 2);
+    }
+    Engine::open(env, options)
+}
+
 impl Node {
     /// Opens and recovers the data directory, or initializes it if it is empty. Blocks on the disk,
     /// for a time that is at most proportional to the unflushed part of the log. The first turn
     /// applies that part later.
     pub fn open(config: NodeConfig, env: Env) -> Result<Self, OpenError> {
-        let dir = config.dir.clone();
+        let (disk, dir) = (&*env.disk, &config.dir);
+
         // 1. Take the lock first, because the later steps write to the directory.
-        env.disk.create_dir_all(&dir)?;
-        let lock = identity::lock(&*env.disk, &dir, |path| OpenError::Locked { path })?;
-        Seed::of(&*env.disk, &dir).install_if_chosen()?;
+        disk.create_dir_all(dir)?;
+        let lock = identity::lock(disk, dir, |path| OpenError::Locked { path })?;
+        Seed::of(disk, dir).install_if_chosen()?;
+
         // 2. Check the identity, or write it before any data exists. A missing log is refused here,
         //    because opening the log would create an empty one.
         let wanted = Identity {
@@ -346,44 +371,29 @@ impl Node {
             incarnation: config.new_incarnation,
             joining: config.bootstrap == Bootstrap::Join,
         };
-        let (identity, beginning) = Identity::open_or_create(&*env.disk, &dir, wanted)?;
-        let log_dir = dir.join("raft");
-        if !beginning && !has_log(&env, &log_dir)? {
-            return Err(OpenError::Unfit { dir, fault: UnfitError::NoLog });
+        let (identity, beginning) = Identity::open_or_create(disk, dir, wanted)?;
+        if !beginning && !has_log(&env, &dir.join(LOG_DIR))? {
+            return Err(OpenError::Unfit { dir: dir.clone(), fault: UnfitError::NoLog });
         }
         let IdentityFile { mut origin, left, .. } =
-            IdentityFile::read(&*env.disk, &dir.join(identity::NAME))?;
+            IdentityFile::read(disk, &dir.join(identity::NAME))?;
         let is_restored = origin.take_if(|origin| *origin == Origin::Restore).is_some();
         if is_restored {
             check_one_region(&config, &env)?;
         }
+
         // 3. Open the engine and the log. Each recovers from its own files.
-        let mut options = EngineOptions::new(dir.join("engine"));
-        options.memtable_bytes = config.memtable_bytes;
-        options.cache_bytes = config.cache_bytes;
-        options.compression = config.compression;
-        options.compaction = config.compaction;
-        if config.reserve_bytes > 0 {
-            // A full node must be able to rewrite any sstable within its reserve.
-            let table_bytes = &mut options.compaction.table_bytes;
-            *table_bytes = (*table_bytes).min(config.reserve_bytes / 2);
+        let of_engine = |error| OpenError::of_engine(dir, error);
+        let of_log = |error| OpenError::of_log(dir, error);
+        let engine = open_engine(&config, &env).map_err(of_engine)?;
+        let applied @ (index, term) = engine.applied();
+        if is_restored {
+            plan_listed_voters(&config, &env).map_err(of_log)?;
         }
-        let damaged = |part, fault| OpenError::Damaged { dir: dir.clone(), part, fault };
-        let of_engine = |error: EngineError| match error.is_corruption() {
-            true => damaged("engine", Box::new(error)),
-            false => error.into(),
-        };
-        let engine = Engine::open(&env, options).map_err(of_engine)?;
-        let planned = if is_restored { plan_listed_voters(&config, &env) } else { Ok(()) };
-        let opened = planned.and_then(|()| RaftLog::open(&env, &log_dir, config.segment_bytes));
-        let opened = opened.and_then(|(log, recovery)| {
-            jump::renew(&env, &config, identity.replica(), engine.applied().0, log, recovery)
-        });
-        let (mut log, recovery) = opened.map_err(|error| match error.is_corruption() {
-            true => damaged("raft log", Box::new(error)),
-            false => error.into(),
-        })?;
+        let (mut log, mut recovery) =
+            jump::open_log(&env, &config, identity.replica(), index).map_err(of_log)?;
         log.limit_memory(config.raft.max_inflight_bytes);
+
         // 4. Remove *beginning* from IDENTITY. This follows the creation of the log, or a crash
         //    would look like a lost log. It precedes the first message, which may promise
         //    something. After this step, the flags no longer decide the members of a restore.
@@ -394,95 +404,104 @@ impl Node {
             origin = Some(Origin::Inquiring);
         }
         if beginning || is_restored {
-            let file = IdentityFile { origin, ..IdentityFile::settled(identity.clone()) };
-            file.write(&*env.disk, &dir)?;
+            IdentityFile { origin, ..IdentityFile::settled(identity.clone()) }.write(disk, dir)?;
         }
+
         // 5. Read the replicated rows. The next step may need the row of the members.
-        let (index, term) = engine.applied();
-        let tables = engine.stats().tables;
-        let installed = engine.installed_from_snapshot() == Some((index, term));
         let rows = engine.each_internal_row().map(|row| row.map_err(of_engine));
         let replicated = Replicated::read(config.max_sessions, rows)?;
-        let machine = Machine::new(engine);
-        let RaftLogRecovery {
-            mut hard_state,
-            mut memberships,
-            users_changed,
-            mut cluster,
-            report,
-            ..
-        } = recovery;
+
         // 6. Check that the log fits the engine, before the log is changed. A new log gets its
         //    first members. A superseded log is discarded only if the snapshot is durable.
-        let superseded = superseded(&log, (index, term), installed, &replicated, &memberships)
+        let installed = engine.installed_from_snapshot() == Some(applied);
+        let superseded = superseded(&log, applied, installed, &replicated, &recovery.memberships)
             .map_err(|fault| OpenError::Unfit { dir: dir.clone(), fault })?;
         match superseded {
-            None => begin(&config, &identity, &mut log, &mut memberships, &mut cluster)?,
+            None => begin(&config, &identity, &mut log, &mut recovery)?,
             Some(members) => {
-                if let Some(reason) = machine.read_only_reason() {
+                if let Some(reason) = engine.read_only_reason() {
                     let reason = reason.to_owned();
-                    return Err(OpenError::SnapshotNotDurable { dir, reason });
+                    return Err(OpenError::SnapshotNotDurable { dir: dir.clone(), reason });
                 }
-                log.reset((index, term), members.clone());
-                memberships = vec![members];
-                if hard_state.term < term {
-                    hard_state = HardState { term, vote: None };
+                log.reset(applied, members.clone());
+                recovery.memberships = vec![members];
+                if recovery.hard_state.term < term {
+                    recovery.hard_state = HardState { term, vote: None };
                 }
             }
         }
+
+        // 7. Build the node, which keeps the lock.
+        let tables = engine.stats().tables;
         let mut lines = vec![
             format!("engine: {tables} tables, applied entry {index} of term {term}"),
-            format!("raft log: {report}"),
+            format!("raft log: {}", recovery.report),
         ];
-        if memberships.last().is_some_and(|(_, members)| members.is_empty()) {
+        if recovery.memberships.last().is_some_and(|(_, members)| members.is_empty()) {
             lines.push("members: none yet; this node waits to become a member of a cluster".into());
         }
-        // 7. Build the node, which keeps the lock.
         let parts = Parts {
             identity,
             log,
-            hard_state,
-            memberships,
-            users_changed,
-            cluster,
-            machine,
+            hard_state: recovery.hard_state,
+            memberships: recovery.memberships,
+            users_changed: recovery.users_changed,
+            cluster: recovery.cluster,
+            machine: Machine::new(engine),
             replicated,
             lock: Some(lock),
             recovery: lines,
         };
         let mut node = Self::from_parts(config, env, parts);
-        let members_at = node.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
-        node.cx.replica.lifecycle_mut().resume(origin, left, members_at);
-        node.cx.replica.resume_voters();
-        node.cluster.removals.resume(&node.cx.replica);
-        node.cluster.comparison.resume(&mut node.cx.replica);
-        node.cluster.mixed_tokens = MixedTokens::open(&node.cx.replica);
-        node.cluster.inquiry = Inquiry::open(&node.cx.replica)?;
-        if node.is_inquiring() && !node.cluster.inquiry.asks_anybody() {
-            let replica = &mut node.cx.replica;
+        node.resume_lifecycle(origin, left)?;
+        if !is_restored {
+            formation::compare_list(&node.cx.replica);
+        }
+        node.warn_unless_member()?;
+        Ok(node)
+    }
+
+    /// Continues the life cycle at the state that IDENTITY and the notes have recorded.
+    fn resume_lifecycle(
+        &mut self,
+        origin: Option<Origin>,
+        left: Option<LogIndex>,
+    ) -> Result<(), OpenError> {
+        let replica = &mut self.cx.replica;
+        let members_at = replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
+        replica.lifecycle_mut().resume(origin, left, members_at);
+        replica.resume_voters();
+        self.cluster.removals.resume(replica);
+        self.cluster.comparison.resume(replica);
+        self.cluster.mixed_tokens = MixedTokens::open(replica);
+        self.cluster.inquiry = Inquiry::open(replica)?;
+
+        if self.is_inquiring() && !self.cluster.inquiry.asks_anybody() {
+            let replica = &mut self.cx.replica;
             let file = IdentityFile::settled(replica.identity().clone());
-            file.write(&*replica.env().disk, &dir)?;
+            file.write(&*replica.env().disk, &replica.config().dir)?;
             replica.lifecycle_mut().end_inquiry(None);
             replica.lifecycle_mut().take_change();
             replica.state_recorded();
         }
-        if node.is_blank() {
+        if self.is_blank() {
             // After a power loss, the log may have the cluster's uid and nothing else. This node
             // has promised nothing to that cluster, which will send its uid again.
-            node.cx.replica.forget_cluster();
+            self.cx.replica.forget_cluster();
         }
-        if !is_restored {
-            formation::compare_list(&node.cx.replica);
-        }
+        Ok(())
+    }
+
+    fn warn_unless_member(&self) -> Result<(), IoError> {
         // A node with a seed has its own reason, which the driver logs.
-        let disk = &*node.cx.replica.env().disk;
-        if node.state() != crate::NodeState::Blank
-            && !disk.exists(&Seed::of(disk, &dir).dir())?
-            && let Some(waits) = readiness::waits_to_belong(&node.cx)
+        let disk = &*self.cx.replica.env().disk;
+        if self.state() != crate::NodeState::Blank
+            && !disk.exists(&Seed::of(disk, &self.config().dir).dir())?
+            && let Some(waits) = readiness::waits_to_belong(&self.cx)
         {
             log::warn!("cluster: this node is not a member of a cluster yet reason={waits:?}");
         }
-        Ok(node)
+        Ok(())
     }
 }
 

@@ -45,27 +45,25 @@
 //! questions to the operator are in `server::recover`.
 
 use crate::directory::jump::DataEnd;
+use crate::directory::new_cluster::{self, only, shrink, voter};
 use crate::directory::open::{members_at_snapshot, superseded};
 use crate::directory::rejoin::{DAMAGED, has_data};
 use crate::directory::renumber::{Renumbering, UncommittedTail, put_if_unchanged};
 use crate::identity;
-use crate::identity::{IdentityFile, NAME};
+use crate::identity::{IdentityFile, LOG_DIR, NAME};
+use crate::replica::disk::first_entries::{FirstEntries, Prefix, payload};
 use crate::replica::disk::moved_keys::{self, MovedKey, MovedKeys};
-use crate::replica::disk::region_dirs::append_entries;
 use crate::replica::lineage;
 use crate::{Identity, IdentityError, Replicated};
-use beachdb_base::batch::WriteBatch;
-use beachdb_base::limits::{
-    DEFAULT_SEGMENT_BYTES, MAX_SESSIONS, MAX_STORED_INDEX, RECOVERED_TERM_STEP,
-};
+use beachdb_base::limits::{DEFAULT_SEGMENT_BYTES, MAX_SESSIONS, RECOVERED_TERM_STEP};
 use beachdb_base::new_history::NewHistory;
-use beachdb_base::region::KeysChange;
 use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, MembershipError, NodeId, ReplicaId, Term,
 };
+use beachdb_engine::checkpoint::ENGINE_DIR;
 use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::{Disk, Env, IoError, LockGuard};
-use beachdb_raft::{LogStore, LogView};
+use beachdb_raft::LogView;
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError};
 use bytes::Bytes;
 use std::io;
@@ -144,7 +142,7 @@ pub enum RecoverError {
     },
     /// Index or term are at the end of what a log can hold.
     #[error("{}: the log ends at entry {} of term {}, and no higher entry or term is possible", dir.display(), last.0, last.1)]
-    NoRoom {
+    Exhausted {
         /// The directory.
         dir: PathBuf,
         /// The last entry, with the highest term seen.
@@ -347,7 +345,7 @@ impl Recovery {
             member,
             range_end: settings.range_end.clone(),
         };
-        check_room(dir, &plan, 0)?;
+        check_limits(dir, &plan, 0)?;
         Ok(Self {
             env: env.clone(),
             dir: dir.into(),
@@ -420,73 +418,94 @@ impl Recovery {
     /// Carries out the plan. Blocks. After an error or a crash, prepare again: the next run
     /// finishes the recovery.
     pub fn carry_out(self) -> Result<RecoveryPlan, RecoverError> {
+        let Self { env, dir, plan, .. } = &self;
+        let disk = &*env.disk;
+
+        // A failure after the first write leaves a directory that cannot start. So the entries are
+        // built first.
         let history = self.history()?;
-        let Self {
-            env,
-            dir,
-            plan,
-            reset,
-            logged,
-            is_cut,
-            tail,
-            inherited,
-            max_sessions,
-            _lock,
-            ..
-        } = self;
+        let Renumbering { puts, children } = self.renumbering()?;
+        let mut further: Vec<Bytes> = puts.into_iter().map(payload).collect();
+        further.extend(plan.range_end.clone().map(shrink));
+        check_limits(dir, plan, further.len())?;
+        let entries = self.first_entries(history, further);
 
-        // A failure after the first write leaves a directory that cannot start. So the entries that
-        // follow the new membership are built first.
-        let unreadable = |part, fault| RecoverError::Unreadable { dir: dir.clone(), part, fault };
-        let Renumbering { puts: mut further, children } = match tail {
-            Some(tail) => tail
-                .renumber(&env, &dir, max_sessions)
-                .map_err(|fault| unreadable("engine and raft log", fault))?,
-            None => Renumbering::default(),
-        };
-        for MovedKey { seq, key, value } in inherited {
-            let put = put_if_unchanged(&key, seq, &value);
-            further.push(put.map_err(|fault| unreadable(moved_keys::NAME, fault.into()))?);
-        }
-        further
-            .extend(plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end))));
-        check_room(&dir, &plan, further.len())?;
-
-        let settled = IdentityFile::settled(plan.identity.clone());
         // 1. Mark IDENTITY before the log changes, so that no node starts from a partial recovery.
+        let settled = IdentityFile::settled(plan.identity.clone());
         if !plan.resumed {
             let recovering = Some(plan.before.incarnation);
-            IdentityFile { recovering, ..settled.clone() }.write(&*env.disk, &dir)?;
+            IdentityFile { recovering, ..settled.clone() }.write(disk, dir)?;
         }
+
         // 2. Append the new membership and the entries after it, durably. Then list each child's
         //    moved keys. Remove this region's own list, because its keys are now in the log.
         //    A cut is accepted only now, because the old incarnation must not open this log.
-        if is_cut {
-            make_engine_durable(&env, &dir)?;
-            RaftLog::accept_cut(&env, &dir.join("raft"), plan.applied)?;
+        if self.is_cut {
+            make_engine_durable(env, dir)?;
+            RaftLog::accept_cut(env, &dir.join(LOG_DIR), plan.applied)?;
         }
-        if logged {
-            finish_log(&env, &dir, &plan, further)?;
-        } else {
-            write_log(&env, &dir, &plan, history, reset, further)?;
+        if matches!(entries.after, Prefix::Tables { .. }) {
+            make_engine_durable(env, dir)?;
         }
+        entries.write(env, dir, DEFAULT_SEGMENT_BYTES)?;
         for (child, keys) in children {
-            keys.write(&*env.disk, &dir, child)?;
+            keys.write(disk, dir, child)?;
         }
-        MovedKeys::remove(&*env.disk, &dir)?;
+        MovedKeys::remove(disk, dir)?;
+
         // 3. Remove the mark last, because this allows the node to start.
-        settled.write(&*env.disk, &dir)?;
-        Ok(plan)
+        settled.write(disk, dir)?;
+        Ok(self.plan)
+    }
+
+    /// Renumbers the keys of uncommitted writes: those in the log, and then the inherited ones.
+    fn renumbering(&self) -> Result<Renumbering, RecoverError> {
+        let Self { env, dir, .. } = self;
+        let unreadable = |part, fault| RecoverError::Unreadable { dir: dir.clone(), part, fault };
+        let mut renumbering = match self.tail {
+            Some(tail) => tail
+                .renumber(env, dir, self.max_sessions)
+                .map_err(|fault| unreadable("engine and raft log", fault))?,
+            None => Renumbering::default(),
+        };
+        for MovedKey { seq, key, value } in &self.inherited {
+            let put = put_if_unchanged(key, *seq, value);
+            renumbering.puts.push(put.map_err(|fault| unreadable(moved_keys::NAME, fault.into()))?);
+        }
+        Ok(renumbering)
+    }
+
+    /// The new membership, in a term of its own, and the `further` entries.
+    ///
+    /// An interrupted run may have written the membership, which opening the log makes durable. A
+    /// crash may have cut off the rest. A repeated shrink or conditional put changes nothing.
+    fn first_entries(&self, history: NewHistory, further: Vec<Bytes>) -> FirstEntries {
+        let plan = &self.plan;
+        let mut entries = FirstEntries {
+            after: Prefix::Log,
+            cluster: plan.cluster,
+            at: (plan.last.0.next(), plan.highest),
+            payloads: further,
+            are_committed: false,
+        };
+        if self.logged {
+            return entries;
+        }
+
+        if let Some(members) = self.reset.clone() {
+            entries.after = Prefix::Tables { applied: plan.applied, members };
+        }
+        entries.at.1 = Term(plan.highest.0 + RECOVERED_TERM_STEP);
+        entries.payloads.insert(0, history.to_entry(&only(&plan.member)));
+        entries
     }
 }
 
 /// Checks that the log can take the new term, the membership, and `further` entries.
-fn check_room(dir: &Path, plan: &RecoveryPlan, further: usize) -> Result<(), RecoverError> {
+fn check_limits(dir: &Path, plan: &RecoveryPlan, further: usize) -> Result<(), RecoverError> {
     let (index, term) = (plan.last.0, plan.highest);
-    if index.0 + further as u64 >= MAX_STORED_INDEX
-        || term.0 > MAX_STORED_INDEX - RECOVERED_TERM_STEP
-    {
-        return Err(RecoverError::NoRoom { dir: dir.into(), last: (index, term) });
+    if !new_cluster::can_follow(LogIndex(index.0 + further as u64), term) {
+        return Err(RecoverError::Exhausted { dir: dir.into(), last: (index, term) });
     }
     Ok(())
 }
@@ -502,67 +521,11 @@ fn given_up(disk: &dyn Disk, dir: &Path) -> Result<String, IoError> {
     Ok(text)
 }
 
-/// Step 2: appends the new membership to the old log, in a term of its own.
-fn write_log(
-    env: &Env,
-    dir: &Path,
-    plan: &RecoveryPlan,
-    history: NewHistory,
-    reset: Option<(LogIndex, Membership)>,
-    further: Vec<WriteBatch>,
-) -> Result<(), RecoverError> {
-    if reset.is_some() {
-        make_engine_durable(env, dir)?;
-    }
-    let term = Term(plan.highest.0 + RECOVERED_TERM_STEP);
-    let at = (plan.last.0.next(), term);
-    let reset = reset.map(|membership| (plan.applied, membership));
-    let first = history.to_entry(&only(&plan.member));
-    Ok(append_first(env, dir, plan.cluster, first, at, reset, further)?)
-}
-
-/// Step 2, if an interrupted run has written the membership. Opening the log makes that entry
-/// durable. A crash may have cut off the `further` entries. A repeated shrink or conditional put
-/// changes nothing.
-fn finish_log(
-    env: &Env,
-    dir: &Path,
-    plan: &RecoveryPlan,
-    further: Vec<WriteBatch>,
-) -> Result<(), RaftLogError> {
-    let (mut log, _) = RaftLog::open(env, &dir.join("raft"), DEFAULT_SEGMENT_BYTES)?;
-    let payloads = further.into_iter().map(|batch| batch.into_bytes().into()).collect();
-    append_entries(&mut log, plan.cluster, (plan.last.0.next(), plan.highest), payloads);
-    log.close_blocking()
-}
-
-/// Appends the `first` entry of a new cluster, with the index and term `at`. The log in
-/// `dir` first restarts at `reset`, if that is given. `further` become the next entries, and the
-/// log then belongs to `cluster`. All of this is durable on return.
-pub(crate) fn append_first(
-    env: &Env,
-    dir: &Path,
-    cluster: ClusterUid,
-    first: Bytes,
-    at: (LogIndex, Term),
-    reset: Option<((LogIndex, Term), (LogIndex, Membership))>,
-    further: impl IntoIterator<Item = WriteBatch>,
-) -> Result<(), RaftLogError> {
-    let (mut log, _) = RaftLog::open(env, &dir.join("raft"), DEFAULT_SEGMENT_BYTES)?;
-    if let Some((baseline, membership)) = reset {
-        log.reset(baseline, membership);
-    }
-    let further = further.into_iter().map(|batch| batch.into_bytes().into());
-    let payloads = std::iter::once(first).chain(further).collect();
-    append_entries(&mut log, cluster, at, payloads);
-    log.close_blocking()
-}
-
 /// The log may restart only after a snapshot that survives every crash, but the engine's files may
 /// be in the page cache only. Opening the engine rewrites everything that it relies on, durably.
 fn make_engine_durable(env: &Env, dir: &Path) -> Result<(), RecoverError> {
     let failed = |reason| RecoverError::Engine { dir: dir.into(), reason };
-    let engine = Engine::open(env, EngineOptions::new(dir.join("engine")))
+    let engine = Engine::open(env, EngineOptions::new(dir.join(ENGINE_DIR)))
         .map_err(|error| failed(error.to_string()))?;
     match engine.read_only_reason() {
         None => Ok(()),
@@ -584,11 +547,11 @@ struct StoredState {
 impl StoredState {
     fn read(env: &Env, dir: &Path, resumed: bool) -> Result<Self, RecoverError> {
         let unreadable = |part, fault| RecoverError::Unreadable { dir: dir.into(), part, fault };
-        let engine = Engine::open_to_look(env, EngineOptions::new(dir.join("engine")))
+        let engine = Engine::open_to_look(env, EngineOptions::new(dir.join(ENGINE_DIR)))
             .map_err(|error| unreadable("engine", error.into()))?;
         engine.check_tables().map_err(|error| unreadable("engine", error.into()))?;
         let applied = engine.applied();
-        let (image, is_cut) = read_log(env, &dir.join("raft"), applied, resumed)
+        let (image, is_cut) = read_log(env, &dir.join(LOG_DIR), applied, resumed)
             .map_err(|error| unreadable("raft log", error.into()))?;
         let installed = engine.installed_from_snapshot() == Some(applied);
         let replicated = Replicated::of_engine(MAX_SESSIONS, &engine)
@@ -631,16 +594,9 @@ fn read_identity(
     path: &Path,
     settings: &NewCluster,
 ) -> Result<IdentityFile, RecoverError> {
-    let error = match IdentityFile::read(disk, path) {
-        Ok(file) => {
-            let old = &file.identity;
-            let stated =
-                Identity { node_id: settings.node_id.unwrap_or(old.node_id), ..old.clone() };
-            old.check_is(&stated, path)?;
-            return Ok(file);
-        }
-        Err(error @ IdentityError::NewerVersion { .. }) => return Err(error.into()),
-        Err(error) => error,
+    let error = match IdentityFile::read_as_stated(disk, path, None, settings.node_id) {
+        Err(error) if error.is_unreadable() => error,
+        file => return Ok(file?),
     };
     let (Some(node_id), Some(cluster_id)) = (settings.node_id, settings.cluster_id.clone()) else {
         return Err(RecoverError::Unknown { problem: error.to_string() });
@@ -679,22 +635,9 @@ fn new_member(
     known: Option<&Member>,
     settings: &NewCluster,
 ) -> Result<Member, RecoverError> {
-    let address = |given: &Option<String>, known: Option<&String>| {
-        given.as_ref().or(known).cloned().unwrap_or_default()
-    };
-    let member = Member {
-        replica,
-        role: MemberRole::Voter,
-        peer_address: address(&settings.peer_address, known.map(|m| &m.peer_address)),
-        client_address: address(&settings.client_address, known.map(|m| &m.client_address)),
-    };
+    let peer = settings.peer_address.as_deref().or(known.map(|it| &*it.peer_address));
+    let client = settings.client_address.as_deref().or(known.map(|it| &*it.client_address));
+    let member = voter(replica, peer.unwrap_or_default(), client.unwrap_or_default());
     member.check()?;
     Ok(member)
-}
-
-/// The cluster of this member alone.
-pub(super) fn only(member: &Member) -> Membership {
-    let mut members = Membership::new();
-    members.insert(member.clone());
-    members
 }

@@ -32,7 +32,7 @@
 //! copies nothing, so the operator must move a part that is a separate mount.
 
 use crate::identity;
-use crate::identity::{IdentityFile, LOCK_NAME, LOST_FOUND, NAME, PARTS, TEMP_NAME};
+use crate::identity::{IdentityFile, LOST_FOUND, NAME, PARTS, TEMP_NAME};
 use crate::{Identity, IdentityError};
 use beachdb_base::NodeId;
 use beachdb_env::{Disk, IoError};
@@ -125,12 +125,12 @@ pub fn rejoin(
     new_incarnation: u64,
     stated: &Stated,
 ) -> Result<Rejoined, RejoinError> {
-    let lock_path = dir.join(LOCK_NAME);
-    let _lock = disk.lock(&lock_path).map_err(|e| match e.kind() {
-        io::ErrorKind::WouldBlock => RejoinError::Locked { path: lock_path },
-        io::ErrorKind::NotFound => RejoinError::NoData { dir: dir.into() },
-        _ => RejoinError::Io(e),
-    })?;
+    let _lock = match identity::lock(disk, dir, |path| RejoinError::Locked { path }) {
+        Err(RejoinError::Io(error)) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(RejoinError::NoData { dir: dir.into() });
+        }
+        lock => lock?,
+    };
     let begun = begin(disk, dir, new_incarnation, stated)?;
     if let Some(to) = &begun.moving {
         let to = dir.join(to);
@@ -147,7 +147,7 @@ pub fn rejoin(
 }
 
 /// Adds advice to the error of a rename across file systems. The file is not copied, because there
-/// may be no room for it, and a damaged disk may fail to read it.
+/// may be no space for it, and a damaged disk may fail to read it.
 fn apart(error: IoError, dir: &Path, to: &Path) -> RejoinError {
     if error.kind() != io::ErrorKind::CrossesDevices {
         return RejoinError::Io(error);
@@ -165,17 +165,13 @@ fn begin(
     stated: &Stated,
 ) -> Result<IdentityFile, RejoinError> {
     let path = dir.join(NAME);
-    let found = match IdentityFile::read(disk, &path) {
-        Ok(found) => found,
-        Err(error @ IdentityError::NewerVersion { .. }) => return Err(error.into()),
-        Err(error) => return begin_unknown(disk, dir, new_incarnation, stated, &error),
+    let cluster_id = stated.cluster_id.as_deref();
+    let found = match IdentityFile::read_as_stated(disk, &path, cluster_id, stated.node_id) {
+        Err(error) if error.is_unreadable() => {
+            return begin_unknown(disk, dir, new_incarnation, stated, &error);
+        }
+        found => found?,
     };
-    let as_stated = |old: &Identity| Identity {
-        cluster_id: stated.cluster_id.clone().unwrap_or_else(|| old.cluster_id.clone()),
-        node_id: stated.node_id.unwrap_or(old.node_id),
-        ..old.clone()
-    };
-    found.identity.check_is(&as_stated(&found.identity), &path)?;
     let is_new = found.beginning && found.identity.joining;
     if found.moving.is_some() || is_new && !has_data(disk, dir)? {
         return Ok(found);

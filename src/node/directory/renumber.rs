@@ -14,12 +14,14 @@
 //! A [`DryRun`] shows what these entries do. If one of them is a split, the child's recovery
 //! renumbers the [`MovedKeys`].
 
+use crate::identity::LOG_DIR;
 use crate::replica::disk::moved_keys::{MovedKey, MovedKeys};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
 use beachdb_base::region::{KeyRange, KeysChange};
 use beachdb_base::txn::{self, Txn, TxnOp};
 use beachdb_base::{LogIndex, Membership, RegionId, ReplicaId, SequenceNumber};
+use beachdb_engine::checkpoint::ENGINE_DIR;
 use beachdb_env::Env;
 use beachdb_raft_log::LogImage;
 use beachdb_store::apply::dry_run::{DryRun, DryRunError, PutKind};
@@ -81,8 +83,8 @@ impl UncommittedTail {
         max_sessions: usize,
     ) -> Result<Renumbering, DryRunError> {
         // 1. Replay the committed entries. Each of their numbers has only one meaning.
-        let mut replay = DryRun::open(env, dir.join("engine"), max_sessions)?;
-        let log = LogImage::read_after(env, &dir.join("raft"), replay.machine().applied().0)?;
+        let mut replay = DryRun::open(env, dir.join(ENGINE_DIR), max_sessions)?;
+        let log = LogImage::read_after(env, &dir.join(LOG_DIR), replay.machine().applied().0)?;
         let mut log = log.into_iter().peekable();
         while let Some(entry) = log.next_if(|entry| entry.index <= self.committed) {
             replay.apply(&entry, |_, _| {})?;

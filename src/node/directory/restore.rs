@@ -13,8 +13,9 @@
 //! The output is in `server::restore`.
 
 use super::import::rewind;
-use super::target::{Target, check_room};
+use super::target::{Target, check_limits};
 use crate::IdentityError;
+use beachdb_base::region::Region;
 use beachdb_base::timeline::{Choice, Moment};
 use beachdb_base::{ClusterUid, LogIndex, MembershipError, NodeId, SequenceNumber};
 use beachdb_engine::checkpoint::{CheckpointError, Description, ENGINE_DIR, Origin, Transfer};
@@ -109,7 +110,7 @@ pub enum RestoreError {
     Address(#[from] MembershipError),
     /// Index or term are at the end of what a log can hold.
     #[error("{}: the checkpoint ends at entry {index} of term {term}, and no higher entry or term is possible", dir.display())]
-    NoRoom {
+    Exhausted {
         /// The checkpoint.
         dir: PathBuf,
         /// Its last entry.
@@ -201,6 +202,8 @@ pub struct Restored {
     pub description: Description,
     /// By whom the checkpoint was made.
     pub origin: Origin,
+    /// The region whose keys it has.
+    pub region: Region,
     /// What was read to check it.
     pub report: ScrubReport,
     /// The number of sstables that are hard links.
@@ -233,7 +236,7 @@ pub fn restore(
     if origin.cluster_id == plan.cluster_id {
         return Err(RestoreError::SameName { name: origin.cluster_id });
     }
-    check_room(&plan.from, description.applied)?;
+    check_limits(&plan.from, description.applied)?;
     check_unwritten(env, &plan.from, description.applied.0)?;
     let tables = plan.from.join(ENGINE_DIR);
     let scrub = Scrub::of_dir(Arc::clone(&env.disk), tables.clone());
@@ -246,11 +249,11 @@ pub fn restore(
     let target = Target::begin(env, plan)?;
     let engine = target.engine_dir();
     if let Some(at) = options.moment() {
-        target.complete(|target| {
+        let region = target.complete(|target| {
             let state = rewind(env, &plan.from, &tables, engine, at, choice)?;
             target.finish(&state, origin.members.clone(), options)
         })?;
-        return Ok(Restored { description, origin, report, linked: 0, copied_bytes: 0 });
+        return Ok(Restored { description, origin, region, report, linked: 0, copied_bytes: 0 });
     }
     // The sstables are synced before the manifest names them.
     let mut transfer = Transfer::new(Arc::clone(&env.disk), tables, engine.clone(), &state);
@@ -259,9 +262,9 @@ pub fn restore(
         let table = disk.open(&engine.join(table_file_name(*number)), OpenMode::Read)?;
         table.sync_data().map_err(RestoreError::NotSynced)?;
     }
-    target.finish(&state, origin.members.clone(), options)?;
+    let region = target.finish(&state, origin.members.clone(), options)?;
     let (linked, copied_bytes) = transfer.counts();
-    Ok(Restored { description, origin, report, linked, copied_bytes })
+    Ok(Restored { description, origin, region, report, linked, copied_bytes })
 }
 
 /// Refuses a checkpoint that has later writes in the log of an embedded database. Writes that were

@@ -13,22 +13,23 @@
 //!   node joins only one cluster. So at most one seed of a list ever serves, even if several are
 //!   chosen.
 
-use super::recover::only;
+use super::new_cluster::{initial_voter, only, voter};
 use super::rejoin::{DAMAGED, has_data};
-use super::target::{initial_voter, remove_tree};
-use crate::identity::{self, CHOSEN_SEED_DIR, IdentityFile, NAME, PARTS, SEED_DIR};
+use crate::identity::{self, CHOSEN_SEED_DIR, IdentityFile, LOG_DIR, NAME, PARTS, SEED_DIR};
 use crate::replica::Phase;
-use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries, empty};
+use crate::replica::disk::files;
+use crate::replica::disk::first_entries::{FirstEntries, Prefix, payload};
+use crate::replica::disk::region_dirs::REGIONS_DIR;
 use crate::{Identity, IdentityError, Node, OpenError};
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::address::Address;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_MEMBERS;
-use beachdb_base::{LogIndex, Member, MemberRole, Nanos, NodeId, Term};
+use beachdb_base::{LogIndex, Member, Nanos, NodeId, Term};
+use beachdb_engine::checkpoint::ENGINE_DIR;
 use beachdb_env::{Disk, Env, IoResult, LockGuard, OpenMode};
 use beachdb_proto::{Founding, Survey};
-use beachdb_raft::LogStore;
-use beachdb_raft_log::{LogImage, RaftLog};
+use beachdb_raft_log::LogImage;
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 
@@ -74,8 +75,8 @@ impl<'a> Seed<'a> {
                 continue;
             }
             // Without its IDENTITY, the remains of a seed are never installed.
-            empty(self.disk, &dir)?;
-            remove_tree(self.disk, &dir)?;
+            files::clear(self.disk, &dir)?;
+            files::remove_tree(self.disk, &dir)?;
             self.disk.sync_dir(self.data_dir)?;
         }
         Ok(())
@@ -141,26 +142,18 @@ fn given_up(entries: &[beachdb_env::DirEntry]) -> impl Iterator<Item = &str> {
 /// `to` may be a mount point or a link, so the files move one by one.
 fn replace_files(disk: &dyn Disk, from: &Path, to: &Path) -> IoResult<()> {
     disk.create_dir_all(to)?;
-    empty(disk, to)?;
+    files::clear(disk, to)?;
     for entry in disk.list(from)? {
         let (from, to) = (from.join(&entry.name), to.join(&entry.name));
         match disk.hard_link(&from, &to) {
-            Err(error) if error.needs_copy() => copy(disk, &from, &to, entry.len)?,
+            Err(error) if error.needs_copy() => {
+                let from = disk.open(&from, OpenMode::Read)?;
+                files::copy(disk, &*from, entry.len, &to)?.sync_data()?;
+            }
             linked => linked?,
         }
     }
     disk.sync_dir(to)
-}
-
-fn copy(disk: &dyn Disk, from: &Path, to: &Path, len: u64) -> IoResult<()> {
-    const CHUNK_BYTES: u64 = 1 << 20;
-    let (from, to) = (disk.open(from, OpenMode::Read)?, disk.open(to, OpenMode::CreateNew)?);
-    for offset in (0..len).step_by(CHUNK_BYTES as usize) {
-        let mut chunk = vec![0; CHUNK_BYTES.min(len - offset) as usize];
-        from.read_exact_at(offset, &mut chunk)?;
-        to.write_at(offset, &chunk)?;
-    }
-    to.sync_data()
 }
 
 impl Node {
@@ -168,7 +161,7 @@ impl Node {
     /// step. Blocks.
     pub fn set_seed_hash(&mut self, hash: u64) {
         let replica = &mut self.cx.replica;
-        let log = Seed::of(&*replica.env().disk, &replica.config().dir).dir().join("raft");
+        let log = Seed::of(&*replica.env().disk, &replica.config().dir).dir().join(LOG_DIR);
 
         // The remains of an unused seed must not stop a member.
         let image = LogImage::read(replica.env(), &log);
@@ -197,26 +190,25 @@ impl Node {
         }
 
         let config = self.config();
-        let me = Member {
-            replica: self.replica(),
-            role: MemberRole::Voter,
-            peer_address: config.peer_address.clone(),
-            client_address: config.client_address.clone(),
-        };
+        let me = voter(self.replica(), &config.peer_address, &config.client_address);
         me.check().map_err(|error| error.to_string())?;
         self.write_seed(env, &me, first_entries(&me, founding)?).map_err(|error| error.to_string())
     }
 
-    fn write_seed(&self, env: &Env, me: &Member, entries: Vec<Bytes>) -> Result<(), OpenError> {
+    fn write_seed(&self, env: &Env, me: &Member, payloads: Vec<Bytes>) -> Result<(), OpenError> {
         let config = self.config();
         let seed = Seed::of(&*env.disk, &config.dir);
         seed.remove()?;
-        env.disk.create_dir_all(&seed.dir().join("engine"))?;
+        env.disk.create_dir_all(&seed.dir().join(ENGINE_DIR))?;
 
-        let (mut log, _) = RaftLog::open(env, &seed.dir().join("raft"), config.segment_bytes)?;
-        log.bootstrap(only(me));
-        append_entries(&mut log, config.new_cluster, (LogIndex(1), Term(1)), entries);
-        log.close_blocking()?;
+        let entries = FirstEntries {
+            after: Prefix::Empty(only(me)),
+            cluster: config.new_cluster,
+            at: (LogIndex(1), Term(1)),
+            payloads,
+            are_committed: false,
+        };
+        entries.write(env, &seed.dir(), config.segment_bytes)?;
 
         let identity = Identity { joining: false, ..self.identity().clone() };
         Ok(IdentityFile::settled(identity).write(&*env.disk, &seed.dir())?)
@@ -230,19 +222,18 @@ fn first_entries(me: &Member, founding: &Founding) -> Result<Vec<Bytes>, String>
         return Err(format!("expected at most {MAX_MEMBERS} members, with this node first"));
     }
 
-    let entry = |batch: WriteBatch| Bytes::from(batch.into_bytes());
-    let mut entries = vec![entry(WriteBatch::creation_with_timeline()), only(me).to_entry()];
+    let mut entries = vec![payload(WriteBatch::creation_with_timeline()), only(me).to_entry()];
     if let Some(encoded) = admin {
         match AccessChange::decode(encoded).map_err(|error| error.to_string())? {
             AccessChange::Add(user) if user.admin => {}
             _ => return Err("the first user must be an admin".into()),
         }
-        entries.push(entry(WriteBatch::access(Secret(encoded))));
-        entries.push(entry(WriteBatch::access(Secret(&AccessChange::Require(true).encode()))));
+        entries.push(payload(WriteBatch::access(Secret(encoded))));
+        entries.push(payload(WriteBatch::access(Secret(&AccessChange::Require(true).encode()))));
     }
     for (node, address) in members.iter().skip(1) {
         let address = Address::parse_remote(address).map_err(|error| error.to_string())?;
-        entries.push(entry(initial_voter(NodeId(*node), &address.to_string())));
+        entries.push(initial_voter(NodeId(*node), &address.to_string()));
     }
     Ok(entries)
 }

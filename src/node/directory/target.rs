@@ -19,22 +19,21 @@
 //!   range as after a [`Recovery`](crate::Recovery), unless the restore keeps the revision.
 
 use super::jump::DataEnd;
-use super::recover::{append_first, only};
+use super::new_cluster::{self, initial_voter, only, shrink, voter};
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use crate::Identity;
-use crate::identity::{self, IdentityFile, LOCK_NAME, NAME, Origin};
-use crate::replica::disk::region_dirs::REGIONS_DIR;
-use beachdb_base::access::{RosterChange, RosterStep};
-use beachdb_base::batch::WriteBatch;
-use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
-use beachdb_base::region::KeysChange;
-use beachdb_base::{LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, Term};
+use crate::identity::{self, IdentityFile, LOCK_NAME, NAME, Origin, PARTS};
+use crate::replica::disk::files::remove_tree;
+use crate::replica::disk::first_entries::{FirstEntries, Prefix};
+use crate::replica::disk::region_dirs::{REGIONS_DIR, remove_parts};
+use beachdb_base::limits::{DEFAULT_SEGMENT_BYTES, RECOVERED_TERM_STEP};
+use beachdb_base::region::Region;
+use beachdb_base::{LogIndex, Member, Membership, Term};
 use beachdb_engine::checkpoint::{self, CheckpointError, ENGINE_DIR};
 use beachdb_engine::manifest::State;
 use beachdb_env::{Disk, Env, IoResult, LockGuard};
 use std::path::{Path, PathBuf};
 
-const LOG_DIR: &str = "raft";
 /// Holds the sstables of a backup while its keys are rewound.
 const SCRATCH_DIR: &str = "source";
 
@@ -59,12 +58,7 @@ impl<'a> Target<'a> {
             joining: false,
         };
         identity.check_settings()?;
-        let member = Member {
-            replica: identity.replica(),
-            role: MemberRole::Voter,
-            peer_address: plan.peer_address.clone(),
-            client_address: plan.client_address.clone(),
-        };
+        let member = voter(identity.replica(), &plan.peer_address, &plan.client_address);
         member.check()?;
         check_empty(disk, &plan.data_dir)?;
         Ok((identity, member))
@@ -103,15 +97,16 @@ impl<'a> Target<'a> {
     }
 
     /// Steps 2 to 4, after the sstables of `state` are durable. `members` are those of the source.
+    /// Returns the region that the data belongs to.
     pub fn finish(
         &self,
         state: &State,
         members: (LogIndex, Membership),
         options: &RestoreOptions,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<Region, RestoreError> {
         let (env, plan) = (self.env, self.plan);
         let (index, term) = state.applied;
-        check_room(&plan.from, state.applied)?;
+        check_limits(&plan.from, state.applied)?;
 
         remove_tree(&*env.disk, &self.scratch_dir())?;
         checkpoint::write_manifest(&env.disk, &self.engine_dir(), state)
@@ -127,17 +122,22 @@ impl<'a> Target<'a> {
 
         // The log begins after the last entry in the sstables, so the engine comes first.
         let term = Term(term.0 + if options.keeps_revision { 1 } else { RECOVERED_TERM_STEP });
-        let shrink = plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end)));
-        let planned = options.planned_voters.iter().map(|(node, at)| initial_voter(*node, at));
-        let further = shrink.into_iter().chain(planned);
-        let reset = Some((state.applied, members));
-        let first = history.to_entry(&only(&self.member));
-        let at = (index.next(), term);
-        append_first(env, &plan.data_dir, plan.cluster, first, at, reset, further)?;
+        let mut payloads = vec![history.to_entry(&only(&self.member))];
+        payloads.extend(plan.range_end.clone().map(shrink));
+        payloads.extend(options.planned_voters.iter().map(|(node, at)| initial_voter(*node, at)));
+        let entries = FirstEntries {
+            after: Prefix::Tables { applied: state.applied, members },
+            cluster: plan.cluster,
+            at: (index.next(), term),
+            payloads,
+            are_committed: false,
+        };
+        entries.write(env, &plan.data_dir, DEFAULT_SEGMENT_BYTES)?;
 
         // The mark is removed last, because this allows the node to start.
         let origin = options.planned_voters.is_empty().then_some(Origin::Restore);
-        Ok(IdentityFile { origin, ..self.identity.clone() }.write(&*env.disk, &plan.data_dir)?)
+        IdentityFile { origin, ..self.identity.clone() }.write(&*env.disk, &plan.data_dir)?;
+        Ok(end.rows.regions().own().clone())
     }
 
     /// Runs the steps after the first one. If they fail, it removes what the restore has written.
@@ -165,7 +165,7 @@ impl<'a> Target<'a> {
             IdentityFile { restoring: true, ..self.identity.clone() }.write(disk, dir)?;
         }
         self.clear()?;
-        for part in [ENGINE_DIR, LOG_DIR] {
+        for part in PARTS {
             // It may be a mount point, which stays empty.
             drop(disk.remove_dir(&dir.join(part)));
         }
@@ -179,23 +179,18 @@ impl<'a> Target<'a> {
     /// Removes the data of this restore, or of an interrupted one.
     fn clear(&self) -> IoResult<()> {
         let (disk, dir) = (&*self.env.disk, &self.plan.data_dir);
-        for part in [ENGINE_DIR, LOG_DIR] {
-            crate::replica::disk::region_dirs::empty(disk, &dir.join(part))?;
-        }
+        remove_parts(disk, dir)?;
         remove_tree(disk, &self.scratch_dir())
     }
 }
 
-/// The entry that makes a restored cluster wait for the node at this address.
-pub(super) fn initial_voter(node: NodeId, address: &str) -> WriteBatch {
-    let member = ReplicaId { node, incarnation: 0 };
-    RosterChange { member, step: RosterStep::PlanInitialVoter(address.to_owned()) }.to_batch()
-}
-
-/// Refuses a source whose index or term leaves no room for a new log.
-pub(super) fn check_room(from: &Path, (index, term): (LogIndex, Term)) -> Result<(), RestoreError> {
-    if index.0 >= MAX_STORED_INDEX || term.0 > MAX_STORED_INDEX - RECOVERED_TERM_STEP {
-        return Err(RestoreError::NoRoom { dir: from.into(), index: index.0, term: term.0 });
+/// Refuses a source whose last index or term is too high for a new log.
+pub(super) fn check_limits(
+    from: &Path,
+    (index, term): (LogIndex, Term),
+) -> Result<(), RestoreError> {
+    if !new_cluster::can_follow(index, term) {
+        return Err(RestoreError::Exhausted { dir: from.into(), index: index.0, term: term.0 });
     }
     Ok(())
 }
@@ -216,15 +211,4 @@ fn check_empty(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
         None => Ok(()),
         Some(entry) => Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), entry }),
     }
-}
-
-pub(super) fn remove_tree(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-    if !disk.exists(dir)? {
-        return Ok(());
-    }
-    for entry in disk.list(dir)? {
-        let path = dir.join(&entry.name);
-        if entry.is_dir { remove_tree(disk, &path) } else { disk.remove(&path) }?;
-    }
-    disk.remove_dir(dir)
 }

@@ -1,7 +1,7 @@
 //! [`verify_dir`]: checks every file of a data directory, or of a checkpoint, that no process uses.
 //! Changes nothing.
 
-use crate::identity::{IdentityFile, LOCK_NAME, NAME};
+use crate::identity::{IdentityFile, LOCK_NAME, LOG_DIR, NAME};
 use crate::replica::disk::region_dirs::{self, Home, region_dir};
 use beachdb_engine::checkpoint::{DESCRIPTION_NAME, ENGINE_DIR};
 use beachdb_engine::{Scrub, ScrubReport, checkpoint, manifest};
@@ -95,11 +95,11 @@ fn verify_one(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), VerifyErr
     let (kind, log) = if has(DESCRIPTION_NAME)? {
         faults.extend(checkpoint::read(disk, dir).err().map(|e| e.to_string()));
         (DirKind::Checkpoint, None)
-    } else if has("raft")? {
+    } else if has(LOG_DIR)? {
         if let Err(e) = IdentityFile::read(disk, &dir.join(NAME)) {
             faults.push(e.to_string());
         }
-        (DirKind::Node, Some((LogKind::RaftLog, dir.join("raft"))))
+        (DirKind::Node, Some((LogKind::RaftLog, dir.join(LOG_DIR))))
     } else {
         let log = dir.join("wal");
         (DirKind::Database, disk.exists(&log)?.then_some((LogKind::Wal, log)))
@@ -130,7 +130,7 @@ fn verify_one(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), VerifyErr
     // The records of an intact log must also be consistent with each other.
     if kind == DirKind::Node
         && is_intact
-        && let Err(e) = LogImage::read(env, &dir.join("raft"))
+        && let Err(e) = LogImage::read(env, &dir.join(LOG_DIR))
     {
         faults.push(e.to_string());
     }

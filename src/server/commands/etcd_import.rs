@@ -8,13 +8,12 @@
 //! - etcd's files are only read and renamed.
 //! - The rename of `member` completes the import. After an earlier crash, it begins again.
 
-use super::restore::{self, files, log_progress};
+use super::restore::{Reporting, Restore, Source, files, log_progress};
 use crate::config::start_plan::{Record, SeedState};
 use crate::config::{Advertised, Config, settings};
 use crate::etcd_dir::{self, FIRST_WAL, restored_members};
 use beachdb_env::{Env, Random};
-use beachdb_node::Seed;
-use beachdb_node::{RestoreError, RestorePlan};
+use beachdb_node::{RestoreError, Seed};
 
 /// Imports the directory, and leaves its seed in this state. The caller holds the lock. Blocks.
 pub(crate) fn run(
@@ -34,14 +33,14 @@ pub(crate) fn run(
     // 1. Build the seed. A refusal leaves the directory as it was.
     let seed = Seed::of(disk, dir);
     seed.remove()?;
-    let mut plan =
-        RestorePlan { data_dir: seed.dir(), ..restore::whole_plan(&database, config, at, random) };
-    let mut options = restore::options(config);
-    options.skips_hash_check = true;
+    let mut restore = Restore::new(&database, config, at, random);
+    restore.plan.data_dir = seed.dir();
+    restore.options.skips_hash_check = true;
     let hash = files::content_hash(env, &database, log_progress)
         .map_err(|why| RestoreError::of_source(&database, why))?;
-    let source = files::restore(env, &mut plan, &options, random, log_progress, &mut None)?;
-    restore::warn_of_jump(env, &seed.dir(), &options);
+    let Source::File(source) = restore.run(env, random, Reporting::Log)? else {
+        return Err(RestoreError::of_source(&database, "this is not a database of etcd"));
+    };
     Record::new(hash, members).write(disk, &seed.dir())?;
 
     // 2. Many runbooks replace only `member`, so the directory may still have the node's data.

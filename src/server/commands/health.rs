@@ -23,45 +23,23 @@ pub struct HealthArgs {
     pub http: String,
 }
 
-/// Why the node does not count as alive.
-#[derive(Debug, thiserror::Error)]
-pub enum HealthError {
-    /// The connection failed, or no answer came.
-    #[error("{http}/healthz: {source}")]
-    NoAnswer {
-        /// The address that was asked.
-        http: String,
-        /// The operating system's reason.
-        source: io::Error,
-    },
-    /// Something else listens there.
-    #[error("{http}/healthz: expected HTTP/1.1 200, found {answer:?}")]
-    Answer {
-        /// The address that was asked.
-        http: String,
-        /// How the answer begins.
-        answer: String,
-    },
-}
-
 /// Asks once.
 ///
 /// # Errors
 /// The node is not alive.
-pub fn run(args: &HealthArgs) -> Result<(), HealthError> {
+pub fn run(args: &HealthArgs) -> Result<(), String> {
     // The daemon takes a list in the same variable.
-    let http = &args.http.split(',').next().unwrap_or_default().to_owned();
+    let http = args.http.split(',').next().unwrap_or_default();
     if http == "off" {
         // Otherwise a container engine would keep restarting a node whose HTTP port is off.
         return Ok(());
     }
-    let answer =
-        ask(http).map_err(|source| HealthError::NoAnswer { http: http.clone(), source })?;
+    let answer = ask(http).map_err(|error| format!("{http}/healthz: {error}"))?;
     if answer == b"HTTP/1.1 200" {
         return Ok(());
     }
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    Err(HealthError::Answer { http: http.clone(), answer })
+    let answer = String::from_utf8_lossy(&answer);
+    Err(format!("{http}/healthz: expected HTTP/1.1 200, found {answer:?}"))
 }
 
 /// The beginning of the answer, up to the status.

@@ -3,14 +3,9 @@
 //! `DATA/regions/N` is not a data directory. The node in `DATA` runs that region under the node's
 //! own name.
 
-use beachdb_base::batch::RESERVED_KEY_PREFIX;
-use beachdb_base::region::{Fields, Region};
-use beachdb_base::{RegionId, SequenceNumber};
-use beachdb_engine::checkpoint::{self, ENGINE_DIR};
-use beachdb_engine::manifest::table_file_name;
-use beachdb_env::{Disk, OpenMode};
+use beachdb_base::RegionId;
+use beachdb_env::Disk;
 use beachdb_node::{Home, Identity, region_dir};
-use beachdb_sstable::{Fetch, Probe, Table, Wanted};
 use std::path::{Path, PathBuf};
 
 /// `DATA` and `N`, if `dir` is `DATA/regions/N`.
@@ -81,26 +76,4 @@ impl Host {
         };
         Self { root, region: Some(region), flags, warning }
     }
-}
-
-/// The region of a checkpoint, if it does not have all keys. `None` after an error, too. Blocks.
-///
-/// This reads the region's own row; see `proto-spec/regions.md`.
-pub(crate) fn split_region(disk: &dyn Disk, checkpoint: &Path) -> Option<RegionId> {
-    let (_, state) = checkpoint::read(disk, checkpoint).ok()?;
-    let key = [RESERVED_KEY_PREFIX, b"r"].concat();
-    let tables = state.tables.values().filter(|t| t.smallest_key <= key && key <= t.largest_key);
-    let versions = tables.filter_map(|meta| {
-        let path = checkpoint.join(ENGINE_DIR).join(table_file_name(meta.number));
-        let table = Table::open(disk.open(&path, OpenMode::Read).ok()?, meta.number).ok()?;
-        let seq = SequenceNumber(meta.largest_seq);
-        table.get(&key, seq, &mut Probe::of(&key), Fetch::Once, Wanted::Value).ok()?
-    });
-    let (_, _, row) = versions.max_by_key(|(seq, ..)| *seq)?;
-    let mut fields = Fields::new(row.strip_prefix(&[1])?);
-    for field in ["highest", "first uid"] {
-        fields.number(field, u64::MAX).ok()?;
-    }
-    let region = fields.region().ok()?;
-    (region.range != Region::whole().range).then_some(region.id)
 }

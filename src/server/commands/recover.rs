@@ -12,15 +12,17 @@ use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, Member, NodeId};
 use beachdb_env::os::path_parser;
 use beachdb_env::{Disk, Env, Random};
-use beachdb_node::{
-    CLUSTER_ID_RULE, NewCluster, RecoverError, Recovery, RecoveryPlan, is_cluster_id,
-};
+use beachdb_node::{CLUSTER_ID_RULE, NewCluster, Recovery, RecoveryPlan, is_cluster_id};
+use std::error::Error;
 use std::io::{self, BufRead, Write};
 use std::path::{Path, PathBuf};
 
 const CUT_LOG: &str = "\
 THE LOG OF THIS NODE WAS CUT SHORT
 - The writes after its last entry are lost, even if they were acknowledged. Use a complete copy or another member if one exists.";
+
+const NOT_CONFIRMED: &str =
+    "not confirmed: nothing was changed (answer with the cluster's name, or use --yes)";
 
 /// The option that [`RecoverArgs`] has no field for, because programs may name all of its fields.
 pub(crate) const JUMP: &str = "revision-jump";
@@ -78,20 +80,6 @@ fn address(text: &str) -> Result<String, AddressError> {
     Address::parse_remote(text).map(|address| address.to_string())
 }
 
-/// Why the command failed or was cancelled.
-#[derive(Debug, thiserror::Error)]
-pub enum RecoverCommandError {
-    /// The recovery is impossible, or has failed.
-    #[error(transparent)]
-    Recover(#[from] RecoverError),
-    /// The answer was not the cluster's name.
-    #[error("not confirmed: nothing was changed (answer with the cluster's name, or use --yes)")]
-    NotConfirmed,
-    /// stdin or stdout has failed.
-    #[error("{0}")]
-    Io(#[from] io::Error),
-}
-
 /// Runs the command. `random` supplies the new incarnation. The revision may have a fixed `jump`.
 pub fn run(
     args: &RecoverArgs,
@@ -100,7 +88,7 @@ pub fn run(
     random: &mut dyn Random,
     input: &mut dyn BufRead,
     out: &mut dyn Write,
-) -> Result<(), RecoverCommandError> {
+) -> Result<(), Box<dyn Error>> {
     super::raft_dir::check_link(&*env.disk, &args.data_dir)?;
     let request = NewCluster {
         cluster_id: args.new_cluster_id.clone(),
@@ -117,7 +105,7 @@ pub fn run(
         writeln!(out, "{CUT_LOG}\n")?;
     }
     if !args.yes && !is_confirmed(&recovery.plan().identity.cluster_id, input, out)? {
-        return Err(RecoverCommandError::NotConfirmed);
+        return Err(NOT_CONFIRMED.into());
     }
     let plan = recovery.carry_out()?;
     super::restore::warn_of_recovery_jump(env, &args.data_dir, jump);

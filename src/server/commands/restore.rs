@@ -7,7 +7,7 @@
 
 pub(crate) mod files;
 
-use crate::commands::next_steps::{Host, split_region};
+use crate::commands::next_steps::Host;
 use crate::config::files::is_file;
 use crate::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID, REVISION_JUMP};
 use crate::config::start_plan::{Directory, StartPlan};
@@ -15,6 +15,7 @@ use crate::config::{Advertised, Config, Formation, Values};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
 use beachdb_base::new_history::NewHistory;
+use beachdb_base::region::Region;
 use beachdb_base::shell::shell_path;
 use beachdb_base::timeline::{Choice, Moment};
 use beachdb_base::{ClusterUid, Membership, NodeId, RegionId};
@@ -23,10 +24,10 @@ use beachdb_env::os::{self, path_parser};
 use beachdb_env::{Disk, Env, Random};
 use beachdb_node::{
     self as node, DirKind, Identity, RestoreError, RestoreOptions, RestorePlan, Restored,
-    VerifyError,
 };
 use beachdb_node::{jump_warnings, lineage};
 use clap::{Arg, ArgAction, ArgMatches};
+use std::error::Error;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -93,13 +94,6 @@ fn parse_moment(text: &str) -> Result<Moment, String> {
     Moment::parse(text, os::wall_clock().as_millis() as u64)
 }
 
-/// Reports why a rewind has used its revision.
-fn note_choice(choice: Option<&Choice>, report: fn(&str)) {
-    if let Some(Choice { note: Some(note), .. }) = choice {
-        report(note);
-    }
-}
-
 /// The options that [`RestoreArgs`] has no fields for, because programs may name all of its fields.
 pub(crate) fn options_in(matches: &ArgMatches) -> RestoreOptions {
     let mut options = RestoreOptions::default();
@@ -140,24 +134,98 @@ pub struct VerifyArgs {
     pub data_dir: PathBuf,
 }
 
-/// Why a command failed.
-#[derive(Debug, thiserror::Error)]
-pub enum RestoreCommandError {
-    /// The restore is impossible, or has failed.
-    #[error(transparent)]
-    Restore(#[from] RestoreError),
-    /// The directory cannot be checked.
-    #[error(transparent)]
-    Verify(#[from] VerifyError),
-    /// The check has found damage.
-    #[error("{}", faults.join("\nbeachd: "))]
-    Damaged {
-        /// What is wrong, a line each.
-        faults: Vec<String>,
-    },
-    /// stdout has failed.
-    #[error("{0}")]
-    Io(#[from] io::Error),
+/// The restore of a backup, a snapshot of etcd, or a checkpoint.
+pub(super) struct Restore {
+    pub plan: RestorePlan,
+    pub options: RestoreOptions,
+    /// The revision of the keys, after they were rewound.
+    choice: Option<Choice>,
+}
+
+/// What a [`Restore`] has read.
+pub(super) enum Source {
+    /// A file, with its description.
+    File(String),
+    Checkpoint(Box<Restored>),
+}
+
+/// Where a [`Restore`] reports its progress.
+#[derive(Clone, Copy)]
+pub(super) enum Reporting {
+    Stderr,
+    /// The daemon starts afterwards.
+    Log,
+}
+
+impl Restore {
+    /// Takes the settings of the new cluster from `config`. `random` supplies the new incarnation
+    /// and the cluster uid.
+    pub fn new(from: &Path, config: &Config, at: &Advertised, random: &mut dyn Random) -> Self {
+        let plan = RestorePlan {
+            from: from.into(),
+            range_end: None,
+            data_dir: config.get(&DATA_DIR),
+            cluster_id: config.get(&CLUSTER_ID),
+            node_id: NodeId(config.get(&NODE_ID)),
+            incarnation: random.next_u64(),
+            cluster: ClusterUid::drawn(random.next_u64()),
+            peer_address: at.peer.clone(),
+            client_address: at.client.clone(),
+        };
+        let mut options = config.restore_options().clone();
+        options.revision_jump = config.values().find(&REVISION_JUMP);
+        if let Formation::Together(members) = &config.formation {
+            let others = members.iter().filter(|(node, _)| **node != plan.node_id);
+            options.planned_voters = others.map(|(node, at)| (*node, at.clone())).collect();
+        }
+        Self { plan, options, choice: None }
+    }
+
+    /// Creates the data directory, and marks the uid in the plan with the source's lineage. Blocks.
+    pub fn run(
+        &mut self,
+        env: &Env,
+        random: &mut dyn Random,
+        reporting: Reporting,
+    ) -> Result<Source, RestoreError> {
+        let Self { plan, options, choice } = self;
+        let source = if is_file(&*env.disk, &plan.from) {
+            let progress = match reporting {
+                Reporting::Stderr => print_progress,
+                Reporting::Log => log_progress,
+            };
+            Source::File(files::restore(env, plan, options, random, progress, choice)?)
+        } else {
+            if matches!(reporting, Reporting::Log) {
+                log::info!("restore: checking every block of the checkpoint from={:?}", plan.from);
+            }
+            // The restore reports a description that cannot be read.
+            if let Ok(Description { origin: Some(origin), .. }) =
+                Description::read(&*env.disk, &plan.from)
+            {
+                mark_lineage(plan, &origin.members.1);
+            }
+            Source::Checkpoint(node::restore(env, plan, options, choice)?.into())
+        };
+
+        // The note explains why a rewind has used its revision.
+        if let Some(Choice { note: Some(note), .. }) = choice {
+            match reporting {
+                Reporting::Stderr => print_progress(note),
+                Reporting::Log => log::warn!("restore: the keys are rewound note={note:?}"),
+            }
+        }
+        warn_of_jump(env, &plan.data_dir, options);
+        Ok(source)
+    }
+}
+
+impl RestoreArgs {
+    fn restore(&self, config: &Config, at: &Advertised, random: &mut dyn Random) -> Restore {
+        let mut restore = Restore::new(&self.from, config, at, random);
+        restore.plan.range_end = self.range_end.as_deref().map(<[u8]>::to_vec);
+        restore
+    }
 }
 
 /// Runs `beachd restore --no-start`. `random` supplies the new incarnation and the cluster uid.
@@ -167,7 +235,7 @@ pub fn run(
     env: &Env,
     random: &mut dyn Random,
     out: &mut dyn Write,
-) -> Result<(), RestoreCommandError> {
+) -> Result<(), Box<dyn Error>> {
     let at = config.advertised(&config.addresses());
     let directory = Directory::read(&*env.disk, config.values());
     let start = StartPlan::new(config, &at, true, directory).map_err(io::Error::other)?;
@@ -176,25 +244,23 @@ pub fn run(
         crate::etcd_dir::guard(&*env.disk, &config.data_dir());
     }
 
-    let mut plan = plan(args, config, &at, random);
-    let options = options(config);
-    let mut choice = None;
-    if !is_file(&*env.disk, &plan.from) {
-        let done = restore_checkpoint(env, &mut plan, &options, &mut choice)?;
-        note_choice(choice.as_ref(), print_progress);
-        warn_of_jump(env, &plan.data_dir, &options);
-        crate::etcd_dir::guard(&*env.disk, &plan.data_dir);
-        warn_of_lockout(env, config);
-        return Ok(report(&*env.disk, &plan, &options, &done, out)?);
-    }
-    let source = files::restore(env, &mut plan, &options, random, print_progress, &mut choice)?;
-    note_choice(choice.as_ref(), print_progress);
-    warn_of_jump(env, &plan.data_dir, &options);
-    crate::etcd_dir::guard(&*env.disk, &plan.data_dir);
-    let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
+    let mut restore = args.restore(config, &at, random);
+    let source = restore.run(env, random, Reporting::Stderr)?;
+    crate::etcd_dir::guard(&*env.disk, &config.data_dir());
     warn_of_lockout(env, config);
+    match source {
+        Source::File(source) => report_file(&restore, &source, out)?,
+        Source::Checkpoint(done) => report_checkpoint(&*env.disk, &restore, &done, out)?,
+    }
+    Ok(())
+}
+
+fn report_file(restore: &Restore, source: &str, out: &mut dyn Write) -> io::Result<()> {
+    let Restore { plan, options, choice } = restore;
+    let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
     let (from, dir) = (from.display(), data_dir.display());
-    let revision = match (choice.map(|choice| choice.seq).or(options.at), options.keeps_revision) {
+    let at = choice.as_ref().map(|choice| choice.seq).or(options.at);
+    let revision = match (at, options.keeps_revision) {
         (Some(at), _) => format!("The keys are those of revision {at}. The revision jumps"),
         (None, true) => "The revision and the history continue".to_owned(),
         (None, false) => "The revision jumps, and older ones count as compacted".to_owned(),
@@ -205,29 +271,18 @@ pub fn run(
         }
         false => "Then start the other nodes on empty directories. This node adds them",
     };
-    Ok(writeln!(
+    writeln!(
         out,
         "Restored {from}: {source}.
 {revision}.
 {dir} now belongs to node {node_id}, the only member of the new cluster {cluster_id}.
 
 Next, start the node with the settings of this command. {others}."
-    )?)
-}
-
-/// The options of the command line, and the other members in `--initial-cluster`.
-pub(super) fn options(config: &Config) -> RestoreOptions {
-    let mut options = config.restore_options().clone();
-    options.revision_jump = config.values().find(&REVISION_JUMP);
-    if let Formation::Together(members) = &config.formation {
-        let others = members.iter().filter(|(node, _)| node.0 != config.get(&NODE_ID));
-        options.planned_voters = others.map(|(node, address)| (*node, address.clone())).collect();
-    }
-    options
+    )
 }
 
 /// Prints a warning if the revision of the new cluster in `dir` jumps in an unusual way.
-pub(crate) fn warn_of_jump(env: &Env, dir: &Path, options: &RestoreOptions) {
+fn warn_of_jump(env: &Env, dir: &Path, options: &RestoreOptions) {
     if options.keeps_revision {
         return;
     }
@@ -247,23 +302,8 @@ pub(super) fn warn_of_recovery_jump(env: &Env, dir: &Path, fixed_jump: Option<u6
     warn_of_jump(env, dir, &options);
 }
 
-/// Restores a checkpoint, and marks the uid in `plan` with its descent.
-fn restore_checkpoint(
-    env: &Env,
-    plan: &mut RestorePlan,
-    options: &RestoreOptions,
-    choice: &mut Option<Choice>,
-) -> Result<Restored, RestoreError> {
-    // The restore reports a description that cannot be read.
-    if let Ok(Description { origin: Some(origin), .. }) = Description::read(&*env.disk, &plan.from)
-    {
-        mark_descent(plan, &origin.members.1);
-    }
-    beachdb_node::restore(env, plan, options, choice)
-}
-
 /// Lets other nodes recognize that the new cluster comes from data with these members.
-fn mark_descent(plan: &mut RestorePlan, source: &Membership) {
+fn mark_lineage(plan: &mut RestorePlan, source: &Membership) {
     plan.cluster = lineage::descendant(plan.cluster, source.members().map(|it| it.replica));
 }
 
@@ -285,8 +325,8 @@ fn print_progress(text: &str) {
     drop(writeln!(io::stderr(), "beachd: {text}"));
 }
 
-/// Restores a checkpoint for a daemon that then starts on it. It reports to the log, because stdout
-/// is reserved for the `ready` line.
+/// Runs the restore of a daemon that then starts. It reports to the log, because stdout is reserved
+/// for the `ready` line.
 pub(crate) fn before_start(
     args: &RestoreArgs,
     config: &Config,
@@ -294,77 +334,37 @@ pub(crate) fn before_start(
     env: &Env,
     random: &mut dyn Random,
 ) -> Result<(), RestoreError> {
-    let mut plan = plan(args, config, at, random);
-    let options = options(config);
-    let mut choice = None;
-    let warn = |note: &str| log::warn!("restore: the keys are rewound note={note:?}");
-    if is_file(&*env.disk, &plan.from) {
-        let source = files::restore(env, &mut plan, &options, random, log_progress, &mut choice)?;
-        note_choice(choice.as_ref(), warn);
-        warn_of_jump(env, &plan.data_dir, &options);
-        log::info!(
-            "restore: done, this node is the only member of a new cluster cluster={} uid={} source={source:?}",
-            plan.cluster_id,
-            plan.cluster
-        );
-        return Ok(());
-    }
-    log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
-    let done = restore_checkpoint(env, &mut plan, &options, &mut choice)?;
-    note_choice(choice.as_ref(), warn);
-    warn_of_jump(env, &plan.data_dir, &options);
-    let Restored { description, origin, report, linked, copied_bytes } = done;
+    let mut restore = args.restore(config, at, random);
+    let details = match restore.run(env, random, Reporting::Log)? {
+        Source::File(source) => format!("source={source:?}"),
+        Source::Checkpoint(done) => {
+            let Restored { description, origin, report, linked, copied_bytes, .. } = *done;
+            format!(
+                "from_cluster={} entry={} last_seq={} tables={} bytes={} linked={linked} \
+                 copied_bytes={copied_bytes}",
+                origin.cluster_id,
+                description.applied.0,
+                description.last_seq,
+                report.tables,
+                report.bytes
+            )
+        }
+    };
+    let RestorePlan { cluster_id, cluster, .. } = restore.plan;
     log::info!(
-        "restore: done, this node is the only member of a new cluster cluster={} uid={} from_cluster={} entry={} last_seq={} tables={} \
-         bytes={} linked={linked} copied_bytes={copied_bytes}",
-        plan.cluster_id,
-        plan.cluster,
-        origin.cluster_id,
-        description.applied.0,
-        description.last_seq,
-        report.tables,
-        report.bytes
+        "restore: done, this node is the only member of a new cluster cluster={cluster_id} \
+         uid={cluster} {details}"
     );
     Ok(())
 }
 
-fn plan(
-    args: &RestoreArgs,
-    config: &Config,
-    at: &Advertised,
-    random: &mut dyn Random,
-) -> RestorePlan {
-    let range_end = args.range_end.as_deref().map(<[u8]>::to_vec);
-    RestorePlan { range_end, ..whole_plan(&args.from, config, at, random) }
-}
-
-pub(super) fn whole_plan(
-    from: &Path,
-    config: &Config,
-    at: &Advertised,
-    random: &mut dyn Random,
-) -> RestorePlan {
-    RestorePlan {
-        from: from.into(),
-        range_end: None,
-        data_dir: config.get(&DATA_DIR),
-        cluster_id: config.get(&CLUSTER_ID),
-        node_id: NodeId(config.get(&NODE_ID)),
-        incarnation: random.next_u64(),
-        cluster: ClusterUid::drawn(random.next_u64()),
-        peer_address: at.peer.clone(),
-        client_address: at.client.clone(),
-    }
-}
-
-fn report(
+fn report_checkpoint(
     disk: &dyn Disk,
-    plan: &RestorePlan,
-    options: &RestoreOptions,
+    Restore { plan, options, .. }: &Restore,
     done: &Restored,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let Restored { description, origin, report, linked, copied_bytes } = done;
+    let Restored { description, origin, report, linked, copied_bytes, .. } = done;
     let from = plan.from.display();
     let dir = plan.data_dir.display();
     let index = description.applied.0;
@@ -376,7 +376,8 @@ fn report(
     let own = Identity { cluster_id, node_id: node, incarnation, joining: false };
     let Host { root, region, flags, warning } = Host::of(disk, &plan.data_dir, &own);
     let shortened = plan.range_end.is_some().then_some(RegionId::FIRST);
-    let region = split_region(disk, &plan.from).or(region).or(shortened);
+    let split = (done.region.range != Region::whole().range).then_some(done.region.id);
+    let region = split.or(region).or(shortened);
     let root = shell_path(&root);
     let steps = steps_after_start(region, options);
     writeln!(
@@ -415,16 +416,10 @@ fn steps_after_start(region: Option<RegionId>, options: &RestoreOptions) -> Stri
 }
 
 /// Runs `beachd verify`.
-pub fn verify(
-    args: &VerifyArgs,
-    env: &Env,
-    out: &mut dyn Write,
-) -> Result<(), RestoreCommandError> {
+pub fn verify(args: &VerifyArgs, env: &Env, out: &mut dyn Write) -> Result<(), Box<dyn Error>> {
     let dir: &Path = &args.data_dir;
     if is_file(&*env.disk, dir) {
-        let damaged = |why| RestoreCommandError::Damaged {
-            faults: vec![format!("{}: {why}", dir.display())],
-        };
+        let damaged = |why| format!("{}: {why}", dir.display());
         let what = files::verify(env, dir, print_progress).map_err(damaged)?;
         return Ok(writeln!(out, "{} is {what}, no damage", dir.display())?);
     }
@@ -435,7 +430,7 @@ pub fn verify(
         if more > 0 {
             faults.push(format!("and {more} more files"));
         }
-        return Err(RestoreCommandError::Damaged { faults });
+        return Err(faults.join("\nbeachd: ").into());
     }
     let what = match kind {
         DirKind::Node => "a node's data directory",

@@ -11,7 +11,8 @@
 //! Only the running node can find the child's directory. A recovery may reach the parent's
 //! directory through a link or a mount, so it writes nothing outside of it.
 
-use super::region_dirs::{child_term, region_dir, remove_if_present};
+use super::files;
+use super::region_dirs::{child_term, region_dir};
 use crate::identity;
 use beachdb_base::checksum::crc32c;
 use beachdb_base::{LogIndex, RegionId, SequenceNumber, Term, varint};
@@ -44,7 +45,7 @@ impl MovedKeys {
         if self.keys.is_empty() {
             return Ok(());
         }
-        write_file(disk, &path_in_parent(parent_dir, child), &self.encode())?;
+        files::write(disk, &path_in_parent(parent_dir, child), &self.encode())?;
         disk.sync_dir(parent_dir)
     }
 
@@ -65,7 +66,7 @@ impl MovedKeys {
         let dir = region_dir(root, child);
         if !disk.exists(&dir.join(identity::NAME))? {
             disk.create_dir_all(&dir)?;
-            write_file(disk, &dir.join(NAME), &read_file(disk, &source)?)?;
+            files::write(disk, &dir.join(NAME), &read_file(disk, &source)?)?;
             disk.sync_dir(&dir)?;
         }
 
@@ -96,7 +97,7 @@ impl MovedKeys {
 
     /// Removes the file from `dir`, if it exists. Blocks.
     pub fn remove(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-        remove_if_present(disk, &dir.join(NAME))
+        files::remove_if_present(disk, &dir.join(NAME))
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -155,13 +156,6 @@ fn with_remedy(error: IoError) -> IoError {
         error.source
     );
     IoError { source: io::Error::new(error.kind(), text), ..error }
-}
-
-fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> IoResult<()> {
-    remove_if_present(disk, path)?;
-    let file = disk.open(path, OpenMode::CreateNew)?;
-    file.write_at(0, bytes)?;
-    file.sync_data()
 }
 
 fn take_number(rest: &mut &[u8]) -> Option<u64> {

@@ -7,6 +7,7 @@
 //! - A note belongs to one cluster. A recovery or a rejoin leaves it behind, without any effect.
 //! - Each write is atomic.
 
+use super::files::{self, TEMP_SUFFIX};
 use crate::identity;
 use crate::replica::Replica;
 use crate::replica::jobs::{self, Done};
@@ -22,7 +23,6 @@ pub const MIXED: &str = "MIXED";
 pub const CHECKSUM: &str = "CHECKSUM";
 
 const VERSION: u32 = 1;
-const TEMP_SUFFIX: &str = ".tmp";
 /// No valid note is longer.
 const MAX_BYTES: u64 = 64 << 10;
 
@@ -96,22 +96,11 @@ fn writer<T: Note>(replica: &Replica, note: T) -> impl FnOnce() -> IoResult<()> 
     let file = File { version: VERSION, uid: replica.cluster_uid().0, note };
     let json = serde_json::to_vec(&file).expect("a note has a form in JSON");
     let (disk, dir) = (replica.env().disk.clone(), replica.config().dir.clone());
-    move || replace(&*disk, &dir, T::NAME, &json)
-}
-
-fn replace(disk: &dyn Disk, dir: &Path, name: &str, json: &[u8]) -> IoResult<()> {
-    // A node may run without a directory.
-    if !disk.exists(&dir.join(identity::NAME))? {
-        return Ok(());
+    move || {
+        // A node may run without a directory.
+        if !disk.exists(&dir.join(identity::NAME))? {
+            return Ok(());
+        }
+        files::replace(&*disk, &dir, T::NAME, &json)
     }
-
-    let temp = dir.join(format!("{name}{TEMP_SUFFIX}"));
-    if disk.exists(&temp)? {
-        disk.remove(&temp)?;
-    }
-    let file = disk.open(&temp, OpenMode::CreateNew)?;
-    file.write_at(0, json)?;
-    file.sync_data()?;
-    disk.rename(&temp, &dir.join(name))?;
-    disk.sync_dir(dir)
 }

@@ -16,6 +16,8 @@
 //! - A split never replaces a removed replica, because the new one would have the same incarnation
 //!   without the votes. Only [`host`] does, with a new incarnation.
 
+use super::files;
+use super::first_entries::{FirstEntries, Prefix, payload};
 use crate::identity::{self, IdentityFile, NAME, PARTS};
 use crate::{Identity, IdentityError};
 use beachdb_base::batch::WriteBatch;
@@ -147,7 +149,6 @@ pub fn hosted(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, HomeError> 
             }
         }
     }
-    regions.sort_unstable();
     Ok(regions)
 }
 
@@ -195,22 +196,22 @@ pub(crate) fn create_child(env: &Env, root: &Path, child: &NewChild) -> Result<(
     // 4. Replace the files of an interrupted attempt with the parent's sstables and a new log.
     remove_parts(disk, &dir)?;
     child.tables.link_into(&dir.join(ENGINE_DIR))?;
-    write_log(env, &dir, child)?;
+    first_entries(child).write(env, &dir, child.segment_bytes)?;
     // 5. Remove the mark last. From then on the child may start and vote, so all of its files must
     //    be durable.
     finished.write(disk, &dir).map_err(HomeError::NotDurable)
 }
 
 /// All replicas of the child start with the same two entries, in a term in which no replica votes.
-fn write_log(env: &Env, dir: &Path, child: &NewChild) -> Result<(), RaftLogError> {
+fn first_entries(child: &NewChild) -> FirstEntries {
     let begin = WriteBatch::keys(&KeysChange::Begin(Box::new(child.split.birth.clone())));
-    let payloads = vec![begin.into_bytes().into(), child.split.child_members().to_entry()];
-    let (mut log, _) = RaftLog::open(env, &dir.join("raft"), child.segment_bytes)?;
-    log.reset(child.baseline, child.members.clone());
-    let first = (child.baseline.0.next(), child_term(child.term));
-    append_entries(&mut log, child.split.uid, first, payloads);
-    log.commit_all();
-    log.close_blocking()
+    FirstEntries {
+        after: Prefix::Tables { applied: child.baseline, members: child.members.clone() },
+        cluster: child.split.uid,
+        at: (child.baseline.0.next(), child_term(child.term)),
+        payloads: vec![payload(begin), child.split.child_members().to_entry()],
+        are_committed: true,
+    }
 }
 
 /// The term of a child's first entries, if its split has the term `split`.
@@ -294,14 +295,10 @@ pub(crate) fn probe_links(disk: &dyn Disk, root: &Path, dir: &Path, own: RegionI
     let parent = if disk.exists(&parent)? { parent } else { root.to_path_buf() };
     let from = dir.join(ENGINE_DIR).join(PROBE_NAME);
     let to = parent.join(format!("{PROBE_NAME}-{own}"));
-    let remove = |path: &Path| remove_if_present(disk, path);
+    let remove = |path: &Path| files::remove_if_present(disk, path);
     remove(&from).and_then(|()| remove(&to))?;
     let linked = disk.open(&from, OpenMode::CreateNew).and_then(|_| disk.hard_link(&from, &to));
     remove(&from).and_then(|()| remove(&to)).and(linked)
-}
-
-pub(super) fn remove_if_present(disk: &dyn Disk, path: &Path) -> IoResult<()> {
-    if disk.exists(path)? { disk.remove(path) } else { Ok(()) }
 }
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn LockGuard>, HomeError> {
@@ -309,19 +306,7 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn LockGuard>, HomeError> {
     identity::lock(disk, dir, |path| HomeError::Locked { path })
 }
 
-/// Removes the files of the engine and the log, durably. Their directories remain, because they may
-/// be mounts.
-fn remove_parts(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-    PARTS.iter().try_for_each(|part| empty(disk, &dir.join(part)))
-}
-
-/// Removes the files in `dir`, durably.
-pub(crate) fn empty(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-    if !disk.exists(dir)? {
-        return Ok(());
-    }
-    for entry in disk.list(dir)?.iter().filter(|entry| !entry.is_dir) {
-        disk.remove(&dir.join(&entry.name))?;
-    }
-    disk.sync_dir(dir)
+/// Removes the files of the engine and the log, durably.
+pub(crate) fn remove_parts(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
+    PARTS.iter().try_for_each(|part| files::clear(disk, &dir.join(part)))
 }

@@ -1,6 +1,6 @@
 //! The restore and the check of a file: a backup of BeachDB, or a snapshot of etcd.
 
-use super::mark_descent;
+use super::mark_lineage;
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::AccessChange;
 use beachdb_base::backup::MAGIC;
@@ -137,8 +137,8 @@ pub(crate) fn content_hash(env: &Env, path: &Path, report: fn(&str)) -> Result<u
     }
 }
 
-/// Restores the file `plan.from`, and describes it. The uid in `plan` gets the mark of its descent.
-pub(crate) fn restore(
+/// Restores the file `plan.from`, and describes it. The uid in `plan` gets the mark of its lineage.
+pub(super) fn restore(
     env: &Env,
     plan: &mut RestorePlan,
     options: &RestoreOptions,
@@ -153,7 +153,7 @@ pub(crate) fn restore(
     }
     match open(env, &plan.from, report).map_err(refuse)? {
         Opened::Backup(backup) => {
-            mark_descent(plan, &backup.regions().next().expect("a backup has a region").members.1);
+            mark_lineage(plan, &backup.regions().next().expect("a backup has a region").members.1);
             backup.restore(env, plan, options, random, choice)?;
             Ok(describe(&backup))
         }
@@ -165,7 +165,7 @@ pub(crate) fn restore(
             };
             let snapshot = snapshot.map_err(refuse)?;
             let members = snapshot.members().map_err(refuse)?;
-            mark_descent(plan, &members);
+            mark_lineage(plan, &members);
 
             let mut description = String::new();
             beachdb_node::import(env, plan, options, |load| {
