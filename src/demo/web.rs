@@ -7,7 +7,7 @@ use crate::nodes::Action;
 use crate::state::{LOADS, NODES, State};
 use crate::{POLL, proxy};
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
-use beachdb_etcd::http_framing::{
+use beachdb_etcd::http_connection::{
     Connection, Content, Head, Invalid, Response, Rules, Syntax, TEXT,
 };
 use beachdb_page::files::{self, HTML, INDEX, POLICY};

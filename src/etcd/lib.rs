@@ -107,7 +107,7 @@ pub use status::{Code, Status};
 pub use token::LoginInputs;
 pub use transport::response_memory::SharedValues;
 pub use transport::send_buffer::SendBuffer;
-pub use transport::{EtcdPort, http_framing};
+pub use transport::{EtcdPort, http_connection};
 pub use version::Version;
 
 /// The version of etcd that BeachDB reports by default. Clients choose their features by it.

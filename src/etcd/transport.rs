@@ -18,7 +18,7 @@ mod deferred_handshake;
 mod frames;
 mod http1;
 mod http2;
-pub mod http_framing;
+pub mod http_connection;
 mod peer;
 pub(crate) mod response_memory;
 pub(crate) mod send_buffer;

@@ -2,20 +2,6 @@
 //! not at all: what only shows when they work together. Long runs with every fault are the
 //! simulator's (`tools`).
 
-use crate::test_requests::{
-    delete_batch, error, get_request, put_batch, txn_request, value_of, write_as, write_request,
-};
-use crate::testing::Admin;
-use crate::testing::Cluster;
-use beachdb_base::LogIndex;
-use beachdb_base::Nanos;
-use beachdb_base::ReplicaId;
-use beachdb_base::SequenceNumber;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
-use beachdb_raft::LogStore;
-use beachdb_raft::Role;
 mod breakdown;
 mod conditions;
 mod drain;
@@ -46,9 +32,23 @@ mod users;
 mod watches;
 
 use super::*;
+use crate::test_requests::{
+    delete_batch, error, get_request, put_batch, txn_request, value_of, write_as, write_request,
+};
+use crate::testing::Admin;
+use crate::testing::Cluster;
+use beachdb_base::LogIndex;
+use beachdb_base::Nanos;
+use beachdb_base::ReplicaId;
+use beachdb_base::SequenceNumber;
 use beachdb_base::{Member, MemberRole, NodeId, Term};
 use beachdb_env::sim::CrashKind;
+use beachdb_proto::ErrorCode;
+use beachdb_proto::Request;
+use beachdb_proto::Response;
 use beachdb_proto::{AdminRequest, Effect as Outcome, ErrorReply, Opcode, Staleness};
+use beachdb_raft::LogStore;
+use beachdb_raft::Role;
 
 fn learner(replica: ReplicaId) -> Member {
     let peer_address = String::new();

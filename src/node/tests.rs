@@ -1,30 +1,30 @@
 //! The requests of one node, turn by turn and job by job.
 
-use crate::replica::step::Step;
-use crate::test_requests::{
-    delete_batch, error, get_request, put_batch, txn_request, write_request,
-};
-use beachdb_base::LogIndex;
-use beachdb_base::Membership;
-use beachdb_base::Nanos;
-use beachdb_base::ReplicaId;
-use beachdb_base::SequenceNumber;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::HelloRequest;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
-use beachdb_raft::Role;
 mod conditions;
 mod throttle;
 mod txns;
 mod watches;
 
 use super::*;
+use crate::replica::step::Step;
+use crate::test_requests::{
+    delete_batch, error, get_request, put_batch, txn_request, write_request,
+};
 use crate::testing::Cluster;
+use beachdb_base::LogIndex;
+use beachdb_base::Membership;
+use beachdb_base::Nanos;
 use beachdb_base::NodeId;
+use beachdb_base::ReplicaId;
+use beachdb_base::SequenceNumber;
 use beachdb_base::batch::WriteBatch;
 use beachdb_env::Lane;
+use beachdb_proto::ErrorCode;
+use beachdb_proto::HelloRequest;
+use beachdb_proto::Request;
+use beachdb_proto::Response;
 use beachdb_proto::{Effect as Outcome, ErrorReply, KeyList, Opcode, ScanRange, ScanRequest};
+use beachdb_raft::Role;
 
 /// The connection that the cluster's client uses.
 const CONN: u64 = 1;

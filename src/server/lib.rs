@@ -32,6 +32,7 @@ mod embedded;
 pub mod etcd_dir;
 mod event_loop;
 mod http;
+mod jobs;
 mod net;
 mod observation;
 mod peers;

@@ -8,7 +8,7 @@
 use super::Transport;
 use super::websocket::{Handshake, WebSocket, write_close};
 use crate::SendBuffer;
-use crate::http_framing::{
+use crate::http_connection::{
     Connection, Content, Head, Invalid, Response, Rules, Syntax, TEXT, write_head,
 };
 use crate::route::route;

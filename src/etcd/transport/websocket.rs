@@ -6,7 +6,7 @@
 //! `tungstenite` encodes and decodes the frame headers. Its message buffers are not used, because
 //! their memory could not be counted. A payload is passed to the call as it arrives.
 
-use crate::http_framing::write_head;
+use crate::http_connection::write_head;
 use crate::{CallId, Calls, Refusal};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, BytesMut};

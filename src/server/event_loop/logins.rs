@@ -4,13 +4,13 @@
 use super::EventLoop;
 use super::context::Context;
 use super::dispatcher::Dispatcher;
-use super::jobs::{self, JobResult};
 use super::serving::Input;
 use crate::clients::client::ClientKey;
 use crate::clients::host::LoginStep;
 use crate::clients::login_delays::{DELAY_NS, WaitingLogin};
 use crate::clients::password_lane::{Waiter, stretch};
 use crate::clients::refused_clients::Cause;
+use crate::jobs::{self, JobResult};
 use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};

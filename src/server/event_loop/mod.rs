@@ -46,7 +46,6 @@ mod dispatcher;
 mod draining;
 mod founding;
 mod handshakes;
-mod jobs;
 mod limits;
 mod logins;
 mod membership;
@@ -82,6 +81,7 @@ use crate::clients::request_records::RequestRecord;
 use crate::config::reload::Reloader;
 use crate::daemon::system::SIGNAL_TOKEN;
 use crate::http::HttpPort;
+use crate::jobs::JobResult;
 use crate::net::listeners::Listeners;
 use crate::observation::limit_hits::Limit;
 use crate::observation::recorder::Dumper;
@@ -93,6 +93,7 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::dump::DumpReason;
 use beachdb_base::limits::CONNECTION_OUTPUT_HARD_BYTES;
 use beachdb_base::trace::Stage;
+use beachdb_env::JobId;
 use beachdb_env::net::{self, WAKE_TOKEN};
 use beachdb_env::{Completion, Jobs, Lane};
 use beachdb_node::handshake::Report;
@@ -104,7 +105,6 @@ use client_table::Clients;
 use connection_limits::ConnectionLimits;
 use draining::Stopping;
 use handshakes::Handshakes;
-use jobs::JobResult;
 use membership::Leaving;
 use readiness::Readiness;
 use reconnects::Reconnects;
@@ -608,21 +608,17 @@ impl EventLoop {
             }
 
             match done.output.downcast::<JobResult>() {
-                Ok(result) => self.take_result(*result, done.finished_at.since(done.submitted_at)),
-                // The peers return a job that is not their own, so it belongs to the node.
-                Err(output) => {
-                    let done = Completion { output, ..done };
-                    if let Err(done) = self.cx.peers.job_done(self.cx.now, done) {
-                        self.cx.step(done_at, Event::JobDone(done));
-                    }
+                Ok(result) => {
+                    self.take_result(done.id, *result, done.finished_at.since(done.submitted_at))
                 }
+                Err(output) => self.cx.step(done_at, Event::JobDone(Completion { output, ..done })),
             }
         }
         self.completions = completions;
     }
 
     /// Takes the result of one of the loop's jobs, which was submitted `ns` before it ended.
-    fn take_result(&mut self, result: JobResult, ns: u64) {
+    fn take_result(&mut self, job: JobId, result: JobResult, ns: u64) {
         match result {
             JobResult::Certificates(reading) => reloading::use_certificates(&mut self.cx, *reading),
             JobResult::Settings(loaded) => {
@@ -631,6 +627,7 @@ impl EventLoop {
                     reloading::apply(&mut self.cx, regions);
                 }
             }
+            JobResult::Addresses(found) => self.cx.peers.resolved(self.cx.now, job, found),
             JobResult::PasswordHash(waiter, hash) => {
                 self.passwords.finish(ns);
                 self.use_hash(waiter, hash);

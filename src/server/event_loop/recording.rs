@@ -2,7 +2,7 @@
 //! answers TRACE.
 
 use super::context::Context;
-use super::jobs::{JobResult, submit};
+use crate::jobs::{JobResult, submit};
 use crate::observation::recorder::Dumper;
 use beachdb_base::Nanos;
 use beachdb_base::dump::DumpReason;

@@ -1,10 +1,10 @@
 //! Reloads the settings and the certificates after SIGHUP, and applies them.
 
 use super::context::Context;
-use super::jobs::{JobResult, submit};
 use super::limits::Limits;
 use crate::config::budget::Budget;
 use crate::config::{Config, Problems};
+use crate::jobs::{JobResult, submit};
 use crate::net::tls_config::{Reading, TlsConfig};
 use beachdb_env::{Jobs, Lane};
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! writes have space while it exists.
 
 use super::context::Context;
-use super::jobs::{self, JobResult};
+use crate::jobs::{self, JobResult};
 use beachdb_base::SequenceNumber;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_env::{Disk, File, Lane, OpenMode};

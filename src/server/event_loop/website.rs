@@ -2,9 +2,9 @@
 //! for its report, and sends frames to the viewers of the live page.
 
 use super::context::Context;
-use super::jobs::{self, JobResult};
 use crate::http::rounds::Rounds;
 use crate::http::{HttpPort, Pages};
+use crate::jobs::{self, JobResult};
 use crate::observation::counters::Gauges;
 use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;

@@ -8,7 +8,7 @@ use super::Pages;
 use super::request::{RULES, check_host, path_of, refusal};
 use crate::observation::metrics::CONTENT_TYPE;
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
-use beachdb_etcd::http_framing::{Connection, Content, Head, Invalid, Response, TEXT};
+use beachdb_etcd::http_connection::{Connection, Content, Head, Invalid, Response, TEXT};
 use beachdb_etcd::{Probe, ReadFailures};
 use beachdb_page::files;
 use http::StatusCode;

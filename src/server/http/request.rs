@@ -12,7 +12,7 @@
 
 use super::page::Page;
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
-use beachdb_etcd::http_framing::{FramingError, Head, Invalid, MAX_FIELDS, Rules, Syntax};
+use beachdb_etcd::http_connection::{FramingError, Head, Invalid, MAX_FIELDS, Rules, Syntax};
 use httparse::Error;
 
 /// Longest request line on the HTTP port; a longer one is answered 414.

@@ -13,9 +13,10 @@
 
 use super::Peers;
 use super::dial_state::{Dial, Purpose};
+use crate::jobs::{self, JobResult};
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Nanos, NodeId};
-use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_env::{JobId, Lane};
 use beachdb_proto::peer::Lane as PeerLane;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -101,13 +102,12 @@ impl Peers {
     fn start_resolving(&mut self) {
         while let Some(lookup) = self.names.next() {
             let (name, resolve) = (lookup.name.clone(), self.network.resolver());
-            let job = Box::new(move || -> JobOutput {
-                Box::new(match resolve(&name) {
+            let job = jobs::submit(&*self.jobs, Lane::Names, move || {
+                JobResult::Addresses(match resolve(&name) {
                     Ok(found) if found.is_empty() => Err("it has no address".to_owned()),
                     found => found.map_err(|e| e.to_string()),
                 })
             });
-            let job = self.jobs.submit(Lane::Names, job);
             self.names.at_work.insert(job, lookup);
         }
     }
@@ -124,13 +124,9 @@ impl Peers {
         self.dial_ended(now, purpose, why, 0);
     }
 
-    /// Takes the completion of a name's resolution, and passes on any other.
-    pub fn job_done(&mut self, now: Nanos, done: Completion) -> Result<(), Completion> {
-        let Some(Lookup { purpose, name, .. }) = self.names.at_work.remove(&done.id) else {
-            return Err(done);
-        };
-        let found = done.output.downcast::<Result<Vec<SocketAddr>, String>>();
-        let found = found.map_or_else(|_| Err("no addresses".to_owned()), |found| *found);
+    /// Takes the result of a lookup.
+    pub fn resolved(&mut self, now: Nanos, job: JobId, found: Result<Vec<SocketAddr>, String>) {
+        let Some(Lookup { purpose, name, .. }) = self.names.at_work.remove(&job) else { return };
 
         // The result also answers the attempts that began while the job was running.
         let same = self.names.waiting.iter().filter(|lookup| lookup.name == name);
@@ -145,7 +141,7 @@ impl Peers {
             Err(why) => {
                 let why = format!("the name cannot be resolved: {why}");
                 purposes.into_iter().for_each(|purpose| self.lookup_failed(now, purpose, &why));
-                return Ok(());
+                return;
             }
         };
         if purposes.is_empty() || purposes.iter().any(|it| matches!(it, Purpose::Lane(..))) {
@@ -157,7 +153,6 @@ impl Peers {
                 Purpose::Introduction(_) => self.dial_found(now, purpose, addresses.clone()),
             }
         }
-        Ok(())
     }
 
     fn awaits_name(&self, purpose: Purpose, name: &str) -> bool {

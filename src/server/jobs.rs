@@ -1,4 +1,4 @@
-//! [`JobResult`]: what the jobs of the loop return. The node and the peers have their own jobs.
+//! [`JobResult`]: what the jobs of the loop return. The node has its own jobs.
 //!
 //! A part describes its blocking work as a closure. The loop [submits](submit) it, and later passes
 //! the result back to that part.
@@ -6,16 +6,20 @@
 use crate::clients::password_lane::Waiter;
 use crate::config::{Config, Problems};
 use crate::net::tls_config::Reading;
+use beachdb_env::JobId;
 use beachdb_env::{IoResult, Jobs, Lane};
 use beachdb_node::Origin;
 use beachdb_page::live::Composer;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
-pub(super) enum JobResult {
+pub(crate) enum JobResult {
     /// The certificate files were read again.
     Certificates(Box<Reading>),
     /// The config file was read again.
     Settings(Box<Result<Config, Problems>>),
+    /// The addresses of a peer's name, or why it has none.
+    Addresses(Result<Vec<SocketAddr>, String>),
     /// The slow hash of a password.
     PasswordHash(Waiter, Vec<u8>),
     /// A call of etcd's API has used its temporary file.
@@ -26,10 +30,10 @@ pub(super) enum JobResult {
     Dump(IoResult<PathBuf>),
 }
 
-pub(super) fn submit(
+pub(crate) fn submit(
     jobs: &dyn Jobs,
     lane: Lane,
     job: impl FnOnce() -> JobResult + Send + 'static,
-) {
-    jobs.submit(lane, Box::new(|| Box::new(job())));
+) -> JobId {
+    jobs.submit(lane, Box::new(|| Box::new(job())))
 }
