@@ -448,7 +448,7 @@ fn a_wire_snapshot_is_released_after_its_ttl_and_its_next_page_is_too_old() {
 fn a_wire_snapshot_that_is_always_in_use_is_released_after_its_life_and_its_next_page_is_too_old() {
     let (mut cluster, next) = in_mid_scan();
     let ttl = beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS;
-    let life = crate::requests::reads::wire_snapshots::WIRE_SNAPSHOT_LIFE_MS;
+    let life = crate::requests::reads::pinned_snapshots::WIRE_SNAPSHOT_LIFE_MS;
     for _ in 0..life / ttl {
         assert_eq!(cluster.scan_now(1, next).entries[0].value, "1");
         cluster.driver(1).pass(ttl - 1);

@@ -78,7 +78,12 @@ impl Backups {
             }
             (BackupRead::Begin, None) if progress.by_connection.len() >= MAX_BACKUPS => {
                 let message = format!("{MAX_BACKUPS} backups of this node are in progress; retry");
-                return Err(cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message));
+                return Err(cx.admission.busy(
+                    Effect::None,
+                    BusyReason::Prerequisite,
+                    RETRY_MS,
+                    message,
+                ));
             }
             (BackupRead::Piece(_), None) => {
                 return bad("the backup was interrupted by a lost connection or a long pause; \
@@ -165,7 +170,7 @@ impl Backups {
         if is_taken {
             let message = "this node has a full disk, and serves one backup at a time; retry";
             return Err(with(|cx| {
-                cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message)
+                cx.admission.busy(Effect::None, BusyReason::Prerequisite, RETRY_MS, message)
             }));
         }
 

@@ -52,7 +52,7 @@ pub(super) fn done(cx: &Context) -> Response {
 
 /// The command has to wait for another one.
 pub(super) fn busy(cx: &mut Context, why: &str) -> Refusal {
-    cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, why)
+    cx.admission.busy(Effect::NotApplied, BusyReason::Prerequisite, NO_LEADER_RETRY_MS, why)
 }
 
 /// A command that cannot be carried out.

@@ -128,7 +128,12 @@ impl Maintenance {
         let dir = target(dir, cx.replica.config().root()).map_err(refusal)?;
         if let Some(other) = self.checkpoint.as_ref().filter(|it| is_running(it)) {
             let message = format!("another checkpoint is in progress: {}", other.borrow().dir);
-            return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
+            return Err(cx.admission.busy(
+                not_applied,
+                BusyReason::Prerequisite,
+                RETRY_MS,
+                message,
+            ));
         }
         // Use the members at the applied entry, because a node that was just added may have flushed
         // nothing yet.
@@ -182,7 +187,12 @@ impl Maintenance {
         let not_applied = proto::Effect::NotApplied;
         if self.verify.as_ref().is_some_and(is_running) {
             let message = "a check of all files is already running; STATUS reports its progress";
-            return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
+            return Err(cx.admission.busy(
+                not_applied,
+                BusyReason::Prerequisite,
+                RETRY_MS,
+                message,
+            ));
         }
         let log_dir = cx.replica.config().dir.join("raft");
         let scrub = cx.replica.machine().scrub(Some((LogKind::RaftLog, log_dir)));

@@ -60,7 +60,12 @@ impl Queries {
     ) -> Result<(), Refusal> {
         if Rc::strong_count(&self.pages) > MAX_JOBS {
             let message = "this node is measuring keys for other clients; retry";
-            return Err(cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message));
+            return Err(cx.admission.busy(
+                Effect::None,
+                BusyReason::Prerequisite,
+                RETRY_MS,
+                message,
+            ));
         }
         cx.admit(ticket)?;
         let ticket = Rc::clone(ticket);

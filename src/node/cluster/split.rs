@@ -204,12 +204,12 @@ impl Splits {
         }
 
         // Release the hold first, because `check_members` would mistake it for a leader change.
-        requests.writes.hold_for_split(false);
+        requests.writes.pause_for_split(false);
         match self.step_split(cx, requests, maintenance) {
             Ok(None) => {
                 let is_applying =
                     matches!(self.request, Some(SplitRequest { stage: Stage::Applying(_), .. }));
-                requests.writes.hold_for_split(is_applying);
+                requests.writes.pause_for_split(is_applying);
             }
             Ok(Some(change)) => {
                 let Some(ticket) = self.take_split(cx) else { return };
@@ -316,7 +316,7 @@ fn check_members(
         format!("node {} is not connected, or has not caught up", late.replica.node)
     } else if status.membership_index > cx.replica.machine().applied().0 {
         "the members are changing".to_owned()
-    } else if status.transfer.is_some() || requests.writes.are_held(cx) {
+    } else if status.transfer.is_some() || requests.writes.are_paused(cx) {
         "the leader is changing".to_owned()
     } else if !cx.replica.sender.status(Nanos::ZERO).is_empty() {
         "the leader is sending a snapshot".to_owned()

@@ -81,7 +81,8 @@ impl Node {
         }
     }
 
-    /// Handles any other event, and appends what follows to `out`.
+    /// Handles an event, and appends its actions to `out`. A client's command enters through
+    /// [`Node::submit`] instead.
     pub fn handle(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) {
         self.step(now, out, |node| {
             if matches!(event, Event::EndOfTurn) {
@@ -175,7 +176,7 @@ impl Node {
             requests.refuse_waiting(cx);
         }
         match cx.take_fatal().map_or(result, Err) {
-            Ok(()) => requests.drain(cx),
+            Ok(()) => requests.continue_drain(cx),
             Err(fatal) => cx.replica.fail(cx.now, fatal, &mut cx.out),
         }
         if !cx.replica.rows().regions().range().is_whole() {
@@ -242,7 +243,7 @@ impl Node {
         // 1. All entries of the turn are proposed before the log's job starts, so that they share
         //    one sync.
         requests.propose_turn(cx);
-        requests.flush_turn(cx);
+        requests.submit_log_group(cx);
         cx.end_turn();
         cx.admission.overload.record(cx.now, cx.replica.trace_mut());
 
@@ -307,6 +308,7 @@ impl Node {
             }
             // The log and the engine rely on the directory.
             Err(_) if cx.replica.space.data_dir.is_in_doubt() => return Ok(()),
+            // All other jobs are the log's or the engine's. The sync of a write ends here.
             Err(output) => {
                 let (done, stages) = (Completion { output, ..done }, &mut cx.admission.stages);
                 match cx.replica.storage_job_done(cx.now, done, stages, &mut cx.out)? {

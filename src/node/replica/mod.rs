@@ -1253,6 +1253,8 @@ impl Replica {
         &mut self.core.machine
     }
 
+    /// The replicated state besides the users' keys: sessions, users, leases, regions, and the
+    /// history floor.
     pub const fn rows(&self) -> &Replicated {
         &self.core.replicated
     }

@@ -74,7 +74,7 @@ pub(crate) fn check_read(
 pub(crate) fn refusal(cx: &mut Context, effect: Effect) -> Refusal {
     let message = reason(&cx.replica).expect("the caller has found a barrier");
     if cx.replica.state() == NodeState::Restored {
-        return cx.admission.busy(effect, BusyReason::Turn, NO_LEADER_RETRY_MS, message);
+        return cx.admission.busy(effect, BusyReason::Prerequisite, NO_LEADER_RETRY_MS, message);
     }
     retry_elsewhere(effect, cx.replica.leader_address(), message)
 }

@@ -64,7 +64,7 @@ pub(crate) struct Context {
     pub wakeup: Nanos,
     pub gates: Gates,
     pub disk: DiskReads,
-    pub pages: PagePins,
+    pub page_pins: PagePins,
     pub access: ConnectionAuth,
     pub routers: Routers,
     pub leadership: Leadership,
@@ -111,7 +111,7 @@ impl Context {
             wakeup: Nanos::ZERO,
             gates: Gates::default(),
             disk: DiskReads::default(),
-            pages: PagePins::default(),
+            page_pins: PagePins::default(),
             access: ConnectionAuth::default(),
             routers: Routers::default(),
             leadership: Leadership::default(),
@@ -429,7 +429,12 @@ impl Context {
                      node started. Start it, or run beachctl member remove {}",
                     member.node
                 );
-                Err(self.admission.busy(not_applied, BusyReason::Turn, UNKNOWN_RETRY_MS, message))
+                Err(self.admission.busy(
+                    not_applied,
+                    BusyReason::Prerequisite,
+                    UNKNOWN_RETRY_MS,
+                    message,
+                ))
             }
         }
     }
@@ -466,7 +471,7 @@ impl Context {
                 let message = format!(
                     "this node has restarted and replayed its log up to entry {applied}; it serves stale reads when it has reached entry {to}"
                 );
-                self.admission.busy(effect, BusyReason::Turn, 0, message)
+                self.admission.busy(effect, BusyReason::Prerequisite, 0, message)
             }
             ReplayLack::Addition => {
                 let message = "this node is new, and has not applied the entry that added it yet; \

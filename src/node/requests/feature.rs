@@ -2,7 +2,8 @@
 //!
 //! To add a feature, give its state a module, implement the methods that it needs, and add a field
 //! to the `features!` list of `Requests` (for clients) or `Cluster` (for operators and for the
-//! node's own housekeeping). The node then calls it.
+//! node's own housekeeping). The node then calls these methods. The compiler shows where a new
+//! field of `Requests` needs its commands and its wakeup.
 //!
 //! A feature of the cluster does its timed work in `Cluster::end_turn`, and asks for the next turn
 //! with [`Context::wake_at`]. There is no call for a change of role: a leader's feature reads

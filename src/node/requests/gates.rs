@@ -183,7 +183,7 @@ pub(super) fn leave(cx: &mut Context, place: Place) {
 }
 
 /// Resets each gate's budget, and lets the reads continue.
-pub(super) fn begin_turn(cx: &mut Context) {
+pub(super) fn begin_pass(cx: &mut Context) {
     cx.gates.0.iter_mut().for_each(|queues| queues.spent = 0);
     run(cx);
 }

@@ -95,7 +95,7 @@ impl Requests {
 
     /// Proposes the writes of this turn as one group.
     pub fn propose_turn(&mut self, cx: &mut Context) {
-        self.begin_rules(cx);
+        self.propose_new_rules(cx);
         if let Some(group) = self.writes.end_turn(cx) {
             let answer = self.propose_batches(cx, group);
             self.writes.placed(cx, answer);
@@ -104,7 +104,7 @@ impl Requests {
 
     /// Proposes all writes that wait, because the node is about to stop.
     pub fn propose_last_turn(&mut self, cx: &mut Context) {
-        self.begin_rules(cx);
+        self.propose_new_rules(cx);
         if let Some(group) = self.writes.end_last_turn(cx) {
             let answer = self.propose_batches(cx, group);
             self.writes.placed(cx, answer);
@@ -119,8 +119,9 @@ impl Requests {
         cx.replica.kick_log(cx.now);
     }
 
-    /// Proposes the entry of the new rules, so that it precedes the waiting writes in the log.
-    fn begin_rules(&mut self, cx: &mut Context) {
+    /// Proposes the entry of the [new rules](crate::replica::new_rules), so that it precedes the
+    /// waiting writes in the log.
+    fn propose_new_rules(&mut self, cx: &mut Context) {
         let waiting = self.writes.waiting_batches();
         if let Some(consequences) = cx.replica.begin_rules(cx.now, waiting, &mut cx.out) {
             self.follow(cx, consequences);
@@ -136,7 +137,7 @@ impl Requests {
 
     /// Passes this turn's renewals on, lets the replica propose its own entries, and starts the
     /// log's job.
-    pub fn flush_turn(&mut self, cx: &mut Context) {
+    pub fn submit_log_group(&mut self, cx: &mut Context) {
         self.renewals.end_turn(cx);
         let consequences = cx.replica.end_turn(cx.now, &mut cx.out);
         self.follow(cx, consequences);
@@ -195,6 +196,7 @@ impl Requests {
                 let outcome = outcome.observed();
                 cx.out.push(Action::Observed(Observed::Applied { index, term, payload, outcome }));
             }
+            // This calls `Feature::applied` of each field. `Writes` replies to the write there.
             self.applied(cx, &entry);
             observer(cx, &entry);
         }
@@ -233,11 +235,11 @@ impl Requests {
     /// after each applied slice, and each call has a new budget.
     pub fn serve(&mut self, cx: &mut Context) {
         self.watches.serve(cx);
-        gates::begin_turn(cx);
-        if let Some(round) = self.reads.begin_turn(cx) {
+        gates::begin_pass(cx);
+        if let Some(round) = self.reads.begin_pass(cx) {
             self.tell_raft(cx, Event::Read(round));
         }
-        self.reads.end_turn(cx);
+        self.reads.end_pass(cx);
         gates::run(cx);
     }
 
@@ -279,7 +281,7 @@ impl Requests {
     }
 
     /// Continues a move of leadership, and the drain. Called after every event.
-    pub fn drain(&mut self, cx: &mut Context) {
+    pub fn continue_drain(&mut self, cx: &mut Context) {
         cx.leadership.update(&cx.replica, cx.now);
         if cx.replica.phase() == Phase::Draining
             && !self.hands_over(cx)
@@ -296,7 +298,7 @@ impl Requests {
         }
     }
 
-    /// The counterpart of [`Requests::drain`] while the data directory is in doubt.
+    /// The counterpart of [`Requests::continue_drain`] while the data directory is in doubt.
     pub fn drain_in_doubt(&mut self, cx: &mut Context) {
         if cx.replica.space.data_dir.hands_over() {
             cx.leadership.update(&cx.replica, cx.now);
@@ -329,7 +331,7 @@ impl Requests {
         // Without the data directory, the node only serves what it has.
         if cx.replica.space.data_dir.is_in_doubt() {
             let is_runnable = watches.has_runnable(cx) || reads.has_runnable(cx);
-            return if is_runnable { Some(Nanos::ZERO) } else { cx.pages.next_expiry() };
+            return if is_runnable { Some(Nanos::ZERO) } else { cx.page_pins.next_expiry() };
         }
         let times = [
             writes.next_wakeup(cx),

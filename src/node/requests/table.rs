@@ -40,7 +40,8 @@ const SPARE_REQUESTS: usize = 256;
 /// The timers of ended requests are removed in bulk, when there are at least so many timers.
 const MIN_TIMERS: usize = 64;
 
-/// A counted reference to a request. It keeps the request's memory reserved.
+/// A counted reference to a request. It keeps the request's memory reserved. A function that does
+/// not keep the request borrows the ticket as `&Slot`.
 pub(crate) type Ticket = Rc<Slot>;
 
 /// How far a request has come.

@@ -791,8 +791,10 @@ impl Connection {
             self.answer_frame(now, header, error);
             return None;
         }
-        let time = self.lifetime(header.word);
-        let Receipt { refusal, login } = host.take(id, request, time, header.length as usize);
+        let deadline_ms = header.word;
+        let time = self.lifetime(deadline_ms);
+        let Receipt { refusal, login } =
+            host.submit_request(id, request, time, header.length as usize);
         self.in_flight.refused += usize::from(refusal == Some(ErrorCode::Busy));
         if opcode == Opcode::Hello {
             self.has_failed_hello = refusal.is_some();

@@ -5,12 +5,19 @@ use beachdb_etcd::NodePort;
 use beachdb_proto::{ErrorCode, Request};
 use std::ops::Range;
 
-/// The server behind a connection of any protocol. etcd's API uses only its [`NodePort`].
+/// The server behind a connection of any protocol. The event loop's `Dispatcher` implements it.
+/// etcd's API uses only its [`NodePort`].
 pub trait Host: NodePort {
     /// Whether this turn has time for requests. If not, the connection only keeps the new bytes.
     fn has_time(&self) -> bool;
     /// Takes a well-formed request. `time` runs from its arrival to its deadline.
-    fn take(&mut self, id: u64, request: Request<'_>, time: Range<Nanos>, bytes: usize) -> Receipt;
+    fn submit_request(
+        &mut self,
+        id: u64,
+        request: Request<'_>,
+        time: Range<Nanos>,
+        bytes: usize,
+    ) -> Receipt;
     /// Whether this new gRPC connection waits until the node serves, instead of being refused.
     fn holds_connection(&mut self) -> bool;
 }

@@ -84,7 +84,7 @@ pub struct Context {
     pub jobs: Arc<dyn Jobs>,
     pub service: Box<dyn Service>,
     /// The actions that the loop has yet to carry out.
-    pub effects: Vec<Action>,
+    pub actions: Vec<Action>,
     pub peers: Peers,
     pub settings: LoopConfig,
     pub limits: Limits,
@@ -130,7 +130,7 @@ impl Context {
             disk: env.disk,
             jobs: env.jobs,
             service,
-            effects: Vec::new(),
+            actions: Vec::new(),
             peers,
             records: RequestRecords::new(NodeId(settings.node_id), limits.slow_log),
             etcd: Rc::new(Api::new(settings.rules.api.clone(), Rc::clone(&calls) as _)),
@@ -147,12 +147,12 @@ impl Context {
     /// Passes an event to the node, and queues its actions.
     #[inline]
     pub fn step(&mut self, at: Nanos, event: Event) {
-        self.service.handle(at, event, &mut self.effects);
+        self.service.handle(at, event, &mut self.actions);
     }
 
     /// Queues the reply to a request that the server answers without the node.
     pub fn reply(&mut self, origin: Origin, opcode: Opcode, response: Response, path: Breakdown) {
-        self.effects.push(Action::Reply { origin, opcode, reply: response.into(), path });
+        self.actions.push(Action::Reply { origin, opcode, reply: response.into(), path });
     }
 
     /// Counts that a client has hit a limit. Returns whether the caller should log it.

@@ -66,14 +66,14 @@ impl Dispatcher<'_> {
         self.cx.records.asked(origin, &command.operation);
         match command.operation {
             Operation::Auth(auth) => return Some(self.begin_login(&command, auth)),
-            _ => self.cx.service.submit(self.at, self.conn, command, &mut self.cx.effects),
+            _ => self.cx.service.submit(self.at, self.conn, command, &mut self.cx.actions),
         }
         None
     }
 
     /// The error of the last request, if it is already refused.
     pub fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
-        match self.cx.effects.last()? {
+        match self.cx.actions.last()? {
             Action::Reply { origin, reply: Reply::Refused(refusal), .. } => {
                 (*origin == Origin { conn: self.conn, request_id }).then_some(refusal.error.code)
             }
@@ -116,7 +116,13 @@ impl Host for Dispatcher<'_> {
         self.has_time
     }
 
-    fn take(&mut self, id: u64, request: Request<'_>, time: Range<Nanos>, bytes: usize) -> Receipt {
+    fn submit_request(
+        &mut self,
+        id: u64,
+        request: Request<'_>,
+        time: Range<Nanos>,
+        bytes: usize,
+    ) -> Receipt {
         let login = self.dispatch(Command::of_request(id, request, time.start, time.end, bytes));
         Receipt { refusal: self.refusal(id), login }
     }

@@ -78,7 +78,7 @@ impl Dispatcher<'_> {
     /// Lets the node check a login.
     fn check_login(&mut self, command: Command<'_>, auth: AuthRequest<'_>) {
         let id = command.id;
-        self.cx.service.submit(self.at, self.conn, command, &mut self.cx.effects);
+        self.cx.service.submit(self.at, self.conn, command, &mut self.cx.actions);
         self.has_new_user = true;
         let refusal = self.refusal(id);
         // A node that lags answers a wrong token with BUSY, which also reveals that it is wrong.
@@ -95,7 +95,7 @@ impl Dispatcher<'_> {
 
 impl EventLoop {
     /// Starts the next slow hash, unless one is running.
-    pub(super) fn start_stretch(&mut self) {
+    pub(super) fn start_password_hash(&mut self) {
         if !self.passwords.can_begin() {
             return;
         }

@@ -1,9 +1,9 @@
 //! The event loop of a region. One thread serves every socket, in *turns*.
 //!
 //! The node, which contains Raft and the storage engine, has no sockets. It receives events and
-//! returns *effects*, such as a message to send or a reply to a client. This loop connects it to
+//! returns *actions*, such as a message to send or a reply to a client. This loop connects it to
 //! the operating system. In each turn, the loop waits for input, passes the input to the node, and
-//! carries out the effects. Disk work runs as *jobs* on other threads. The writes of a turn are
+//! carries out the actions. Disk work runs as *jobs* on other threads. The writes of a turn are
 //! appended to the log together, as a *log group* that needs only one sync.
 //!
 //! ```text
@@ -35,7 +35,8 @@
 //! - The key of a connection contains a generation, so a late reply never reaches a later
 //!   connection in the same slot.
 //!
-//! The loop decides nothing about requests. It never accesses a file, and never waits for one.
+//! The node admits and answers the requests for data. The loop answers only those about
+//! connections, and refuses a result that does not fit in the output. It never waits for a file.
 
 mod accepting;
 mod admin;
@@ -124,7 +125,7 @@ const READ_BUDGET_BYTES: usize = 256 << 10;
 const LISTEN: usize = 1;
 const HTTP: usize = 16;
 
-/// How long a turn serves connections before it proposes the writes, carries out the effects, and
+/// How long a turn serves connections before it proposes the writes, carries out the actions, and
 /// sends the replies.
 const TURN_BUDGET: u64 = 10_000_000;
 /// A wakeup that is this late means that the process or the machine was paused.
@@ -329,7 +330,7 @@ impl EventLoop {
         self.check_due_logins(now);
         self.serve_ready();
         self.admin.answer_questions(&mut self.cx, &mut self.clients);
-        self.start_stretch();
+        self.start_password_hash();
 
         // 5. The reads may have exceeded a memory limit.
         self.request_limits.limit_input(&mut self.cx, &mut self.clients);
@@ -405,7 +406,7 @@ impl EventLoop {
 
     /// Encodes and sends the messages and replies of the turn.
     fn respond(&mut self) -> Result<(), ServerError> {
-        if self.cx.effects.is_empty() && self.clients.dirty.is_empty() {
+        if self.cx.actions.is_empty() && self.clients.dirty.is_empty() {
             self.cx.peers.flush(self.cx.now);
             return Ok(());
         }
@@ -433,7 +434,7 @@ impl EventLoop {
         let has_work = std::mem::take(&mut self.has_late_requests)
             || !self.clients.ready.is_empty()
             || !self.clients.dirty.is_empty()
-            || !self.cx.effects.is_empty()
+            || !self.cx.actions.is_empty()
             || self.has_more_http();
         if has_work {
             return Some(now);
@@ -611,6 +612,7 @@ impl EventLoop {
                 Ok(result) => {
                     self.take_result(done.id, *result, done.finished_at.since(done.submitted_at))
                 }
+                // All other jobs are the node's.
                 Err(output) => self.cx.step(done_at, Event::JobDone(Completion { output, ..done })),
             }
         }
@@ -640,18 +642,18 @@ impl EventLoop {
         }
     }
 
-    /// Carries out the node's effects, including those that result from closing connections
+    /// Carries out the node's actions, including those that result from closing connections
     /// meanwhile.
     fn carry_out(&mut self) -> Result<(), ServerError> {
-        while !self.cx.effects.is_empty() {
-            let mut effects = std::mem::take(&mut self.cx.effects);
-            for effect in effects.drain(..) {
-                self.act(effect)?;
+        while !self.cx.actions.is_empty() {
+            let mut actions = std::mem::take(&mut self.cx.actions);
+            for action in actions.drain(..) {
+                self.act(action)?;
             }
 
-            // Reuse the buffer, unless new effects were added in the meantime.
-            if self.cx.effects.is_empty() {
-                self.cx.effects = effects;
+            // Reuse the buffer, unless new actions were added in the meantime.
+            if self.cx.actions.is_empty() {
+                self.cx.actions = actions;
             }
         }
         Ok(())

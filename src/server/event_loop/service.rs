@@ -25,14 +25,14 @@ pub trait Service {
         self.node()
     }
 
-    /// Handles a command of the connection `conn`, and appends what follows to `effects`.
-    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Action>) {
-        self.node_mut().submit(now, conn, command, effects);
+    /// Handles a command of the connection `conn`, and appends what follows to `actions`.
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, actions: &mut Vec<Action>) {
+        self.node_mut().submit(now, conn, command, actions);
     }
 
     /// The same for any other event.
-    fn handle(&mut self, now: Nanos, event: Event, effects: &mut Vec<Action>) {
-        self.node_mut().handle(now, event, effects);
+    fn handle(&mut self, now: Nanos, event: Event, actions: &mut Vec<Action>) {
+        self.node_mut().handle(now, event, actions);
     }
 
     /// When the node next needs an [`Event::Tick`].

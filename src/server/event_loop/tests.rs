@@ -106,7 +106,7 @@ impl Service for Scripted {
     fn standing(&self) -> &dyn Standing {
         self
     }
-    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Action>) {
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, actions: &mut Vec<Action>) {
         let mut node = self.small.borrow_mut();
         let origin = Origin { conn, request_id: command.id };
         let mut path = Breakdown::begun(command.received_at, command.bytes);
@@ -117,13 +117,13 @@ impl Service for Scripted {
             Opcode::Stats => {
                 for origin in node.kept.drain(..) {
                     let reply = Response::Pong.into();
-                    effects.push(Action::Reply { origin, opcode: Opcode::Get, reply, path });
+                    actions.push(Action::Reply { origin, opcode: Opcode::Get, reply, path });
                 }
             }
             Opcode::Users => {
                 let busy =
                     Refusal::new(ErrorCode::Busy, beachdb_proto::Effect::None, "queue: full");
-                return effects.push(Action::Reply { origin, opcode, reply: busy.into(), path });
+                return actions.push(Action::Reply { origin, opcode, reply: busy.into(), path });
             }
             Opcode::Register => _ = node.busy_ns.fetch_add(nanos(SLOW), Ordering::Relaxed),
             Opcode::Status => node.stop = true,
@@ -132,7 +132,7 @@ impl Service for Scripted {
         }
         node.turn.push((origin, opcode, path));
     }
-    fn handle(&mut self, now: Nanos, event: Event, effects: &mut Vec<Action>) {
+    fn handle(&mut self, now: Nanos, event: Event, actions: &mut Vec<Action>) {
         let mut node = self.small.borrow_mut();
         match event {
             Event::ConnectionClosed { .. } => node.closed += 1,
@@ -141,10 +141,10 @@ impl Service for Scripted {
                 node.ended_at = Some(now);
                 for (origin, opcode, path) in node.turn.drain(..) {
                     let response = Response::Pong;
-                    effects.push(Action::Reply { origin, opcode, reply: response.into(), path });
+                    actions.push(Action::Reply { origin, opcode, reply: response.into(), path });
                 }
                 if node.stop {
-                    effects.push(Action::Drained);
+                    actions.push(Action::Drained);
                 }
             }
             _ => {}

@@ -226,7 +226,7 @@ pub(crate) enum BusyReason {
     /// - a member that this node has not heard from yet;
     /// - the limit on new sessions;
     /// - the sequence number that a stale read names, which is not applied here yet.
-    Turn,
+    Prerequisite,
     /// Clients have not read their earlier replies yet, so there is no memory for the result of a
     /// read.
     Output,
@@ -235,7 +235,7 @@ pub(crate) enum BusyReason {
 impl BusyReason {
     /// All of them, in order.
     pub const ALL: [Self; 6] =
-        [Self::Queue, Self::Commit, Self::Pace, Self::Stall, Self::Turn, Self::Output];
+        [Self::Queue, Self::Commit, Self::Pace, Self::Stall, Self::Prerequisite, Self::Output];
 
     /// Its name in answers and metrics.
     #[must_use]
@@ -245,7 +245,7 @@ impl BusyReason {
             Self::Commit => "commit",
             Self::Pace => "pace",
             Self::Stall => "stall",
-            Self::Turn => "turn",
+            Self::Prerequisite => "turn",
             Self::Output => "output",
         }
     }

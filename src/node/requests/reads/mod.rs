@@ -11,7 +11,8 @@
 //! A read of one key or one lease is answered at once if it is in memory. Longer reads continue as
 //! [tasks]: see [`gets`], [`scans`], [`txns`], and [`listings`].
 //!
-//! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory,
+//! A turn has one or more *passes*, each of which is a call of `Requests::serve`.
+//! A pass answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later one, for memory,
 //! or for the disk are in [`FairQueue`]s, so large reads delay neither another user's reads nor
 //! [small](size) reads.
 //!
@@ -49,10 +50,10 @@ pub mod disk;
 mod gets;
 mod next_leader;
 pub mod pager;
+pub mod pinned_snapshots;
 mod scans;
 pub mod size;
 pub mod snapshot;
-pub mod wire_snapshots;
 
 /// Most rounds in flight.
 const MAX_ROUNDS: usize = 32;
@@ -129,13 +130,13 @@ enum Answer {
 #[derive(Default)]
 pub(crate) struct Reads {
     /// The reads that have arrived since the last round began.
-    turn: Vec<Read>,
+    next_round: Vec<Read>,
     /// The stale reads of this turn.
     stale: Vec<Read>,
     /// The rounds in flight, oldest first.
     rounds: VecDeque<Round>,
     last_round: u64,
-    /// The reads of `turn` had a leader that did not answer.
+    /// The reads of `next_round` had a leader that did not answer.
     next_leader: NextLeader,
     /// The reads that wait for a turn with bytes left, or for memory.
     backlog: FairQueue<Read>,
@@ -162,11 +163,11 @@ impl Reads {
             self.stale.push(read);
             return Ok(());
         }
-        if self.turn.is_empty() && self.rounds.is_empty() {
+        if self.next_round.is_empty() && self.rounds.is_empty() {
             self.next_leader.clear();
         }
         read.ticket.set_state(State::Unconfirmed(Stage::Queue));
-        self.turn.push(read);
+        self.next_round.push(read);
         Ok(())
     }
 
@@ -176,7 +177,7 @@ impl Reads {
         let is_meant = |read: &mut Read| {
             read.ticket.origin == origin && matches!(read.work, ReadWork::Leases(_))
         };
-        if let Some(read) = self.turn.pop_if(is_meant) {
+        if let Some(read) = self.next_round.pop_if(is_meant) {
             read.ticket.set_state(State::Local(Stage::Queue));
             self.stale.push(Read { is_stale: true, ..read });
         }
@@ -184,7 +185,7 @@ impl Reads {
 
     /// Serves the stale reads and the decided rounds. Returns the next round, if one begins. The
     /// caller asks Raft for its read index.
-    pub(super) fn begin_turn(&mut self, cx: &mut Context) -> Option<ReadId> {
+    pub(super) fn begin_pass(&mut self, cx: &mut Context) -> Option<ReadId> {
         self.turn_bytes = 0;
         self.serve_stale(cx);
         self.finish_rounds(cx);
@@ -194,7 +195,7 @@ impl Reads {
 
         self.last_round += 1;
         let id = ReadId(self.last_round);
-        let reads = std::mem::take(&mut self.turn);
+        let reads = std::mem::take(&mut self.next_round);
         begin_stage(&reads, Stage::Queue, cx.now, Stage::Replicate);
         let leader = cx.replica.raft().leader();
         self.rounds.push_back(Round {
@@ -209,7 +210,7 @@ impl Reads {
 
     /// When the next round may begin; `None` if no read needs one, or too many are in flight.
     fn next_round_at(&self, cx: &Context) -> Option<Nanos> {
-        if self.turn.is_empty() || self.rounds.len() == MAX_ROUNDS {
+        if self.next_round.is_empty() || self.rounds.len() == MAX_ROUNDS {
             return None;
         }
         let pause_ns = cx.replica.config().raft.pipeline_pause_ns();
@@ -236,7 +237,7 @@ impl Reads {
     /// Serves the new round if Raft has answered at once, and then the deferred reads while the
     /// turn has bytes left. So a thousand pipelined gets of large values take many turns. Between
     /// them, the driver sends replies, closes slow readers, and receives messages from other nodes.
-    pub(super) fn end_turn(&mut self, cx: &mut Context) {
+    pub(super) fn end_pass(&mut self, cx: &mut Context) {
         self.finish_rounds(cx);
         while self.turn_bytes < READ_TURN_BYTES
             && let Some(read) = self.backlog.pop_within(cx)
@@ -279,8 +280,8 @@ impl Reads {
         let is_refused = matches!(answer, Answer::NotLeader);
         if is_refused && (leadership::reads_wait(cx) || self.next_leader.asks_again(cx, leader)) {
             begin_stage(&reads, Stage::Replicate, cx.now, Stage::Queue);
-            reads.append(&mut self.turn);
-            self.turn = reads;
+            reads.append(&mut self.next_round);
+            self.next_round = reads;
             return;
         }
         if !is_refused {
@@ -299,8 +300,8 @@ impl Reads {
                 self.serve_or_defer(cx, read);
             }
         }
-        if self.turn.capacity() == 0 {
-            self.turn = reads;
+        if self.next_round.capacity() == 0 {
+            self.next_round = reads;
         }
     }
 
@@ -357,7 +358,7 @@ impl Reads {
             (Some(at), None) if at > cx.now => Some(at),
             _ => None,
         };
-        next_try.into_iter().chain(cx.pages.next_expiry()).min()
+        next_try.into_iter().chain(cx.page_pins.next_expiry()).min()
     }
 }
 
@@ -443,14 +444,16 @@ impl Feature for Reads {
         // reads continue as long as the history has their states.
         let space = &mut cx.replica.space;
         let until = |needs_space| if needs_space { Nanos::MAX } else { cx.now };
-        let mut expired = cx.pages.scans.expire(until(space.take_scan_release()));
-        expired.extend(cx.pages.txns.expire(until(space.is_low_for_long() || space.log_is_full())));
+        let mut expired = cx.page_pins.scans.expire(until(space.take_scan_release()));
+        expired.extend(
+            cx.page_pins.txns.expire(until(space.is_low_for_long() || space.log_is_full())),
+        );
         expired.into_iter().for_each(|seq| Pin::Own(seq).release(cx));
     }
 
     fn drop_cancelled(&mut self, cx: &mut Context) {
         let is_wanted = |read: &Read| !read.ticket.is_cancelled();
-        self.turn.retain(is_wanted);
+        self.next_round.retain(is_wanted);
         self.backlog.retain(is_wanted);
         self.rounds.iter_mut().for_each(|round| round.reads.retain(is_wanted));
 

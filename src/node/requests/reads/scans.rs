@@ -101,6 +101,7 @@ impl ScanPlan {
     }
 }
 
+/// The task of one SCAN. It pins its state, waits at the gate, and reads one page.
 pub(super) async fn scan(ticket: &Slot, mut plan: Box<ScanPlan>) -> Result<Response, Refusal> {
     let (snapshot, applied) = with(|cx| {
         plan.clip(cx.replica.rows().regions().range());

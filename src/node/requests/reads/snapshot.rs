@@ -1,6 +1,6 @@
 //! [`Snapshot`]: the state that a read sees, and the pins that keep it readable.
 
-use super::wire_snapshots::WireSnapshots;
+use super::pinned_snapshots::PinnedSnapshots;
 use super::{disk, failed};
 use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
@@ -25,7 +25,7 @@ impl Pin {
     pub fn release(self, cx: &mut Context) {
         match self {
             Self::Own(seq) => cx.replica.machine_mut().release_snapshot(seq),
-            Self::Page(seq) => cx.pages.scans.end_use(seq, cx.now),
+            Self::Page(seq) => cx.page_pins.scans.end_use(seq, cx.now),
         }
     }
 }
@@ -33,8 +33,8 @@ impl Pin {
 /// The states that are pinned for the next pages of reads.
 #[derive(Default)]
 pub(crate) struct PagePins {
-    pub scans: WireSnapshots,
-    pub txns: WireSnapshots,
+    pub scans: PinnedSnapshots,
+    pub txns: PinnedSnapshots,
 }
 
 impl PagePins {
@@ -67,7 +67,7 @@ impl Snapshot {
                 "snapshot {seq} is not available on this node yet: its newest sequence number is \
                  {newest}"
             );
-            return Err(cx.admission.busy(Effect::None, BusyReason::Turn, 0, message));
+            return Err(cx.admission.busy(Effect::None, BusyReason::Prerequisite, 0, message));
         }
         if seq > newest {
             let message = format!(
@@ -77,7 +77,7 @@ impl Snapshot {
         }
 
         // A scan that continues has kept its snapshot, even if the history floor has passed it.
-        let oldest = match cx.pages.scans.holds(seq) {
+        let oldest = match cx.page_pins.scans.holds(seq) {
             true => cx.replica.machine().oldest_readable_seq(),
             false => cx.replica.oldest_readable_seq(),
         };
@@ -105,7 +105,7 @@ impl Snapshot {
 
     /// Uses the pin of a scan's earlier page. Without one, the state may become too old.
     pub fn continue_scan(self, cx: &mut Context) -> Self {
-        if cx.pages.scans.begin_use(self.0, cx.now) {
+        if cx.page_pins.scans.begin_use(self.0, cx.now) {
             cx.tasks.running().pins.push(Pin::Page(self.0));
         }
         self
@@ -116,14 +116,14 @@ impl Snapshot {
         self,
         cx: &mut Context,
         ticket: &Slot,
-        of: fn(&mut PagePins) -> &mut WireSnapshots,
+        of: fn(&mut PagePins) -> &mut PinnedSnapshots,
     ) {
         let pins = &mut cx.tasks.running().pins;
         let Some(at) = pins.iter().position(|pin| *pin == Pin::Own(self.0)) else { return };
         pins.swap_remove(at);
 
         let owner = cx.user_of(ticket.caller()).map_or_else(String::new, |user| user.name.clone());
-        if let Some(unused) = of(&mut cx.pages).keep(self.0, cx.now, &owner) {
+        if let Some(unused) = of(&mut cx.page_pins).keep(self.0, cx.now, &owner) {
             Pin::Own(unused).release(cx);
         }
     }

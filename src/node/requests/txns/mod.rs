@@ -219,7 +219,7 @@ impl<'a> Reader<'a> {
         // A watch from the floor may need the state before its first change. A stale read cannot
         // rely on the latest floor anyway.
         let readable = cx.replica.machine().oldest_readable_seq();
-        let pinned = cx.pages.txns.oldest().filter(|seq| *seq >= readable);
+        let pinned = cx.page_pins.txns.oldest().filter(|seq| *seq >= readable);
         cx.replica.first_change().prev().min(pinned.unwrap_or(SequenceNumber::MAX))
     }
 
@@ -238,8 +238,8 @@ impl<'a> Reader<'a> {
         with(|cx| {
             // A page of the state after a transaction also renews the state before it.
             for seq in [self.oldest.0, self.oldest.0.prev()] {
-                if self.ticket.stale.get().is_some() && cx.pages.txns.begin_use(seq, cx.now) {
-                    cx.pages.txns.end_use(seq, cx.now);
+                if self.ticket.stale.get().is_some() && cx.page_pins.txns.begin_use(seq, cx.now) {
+                    cx.page_pins.txns.end_use(seq, cx.now);
                 }
             }
             // The oldest state also keeps the later ones.

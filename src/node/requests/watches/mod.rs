@@ -1,5 +1,7 @@
 //! [`Watches`]: the requests for the changes of a range, from a sequence number on.
 //!
+//! A WATCH is a long poll: it gets one reply, and the client then sends the next WATCH.
+//!
 //! ```text
 //!  WATCH ─▶ ready ─┬─ older than the history ────────────────▶ SNAPSHOT_TOO_OLD
 //!            ▲  ▲  ├─ older than the buffer ─▶ search of the sstables ─▶ ready, with its result
@@ -155,9 +157,9 @@ pub(crate) struct Watches {
     catch_up: CatchUp,
     previous: Previous,
     /// The watches whose wait was ended before it began.
-    impatient: BTreeSet<crate::Origin>,
+    ended_before_waiting: BTreeSet<crate::Origin>,
     /// The watches that wait for the history to begin.
-    early: Vec<Watch>,
+    awaiting_history: Vec<Watch>,
     /// When the leader is next asked to begin the history.
     ask_at: Nanos,
     /// The time of the last change of users for which the waiting watches were authorized again.
@@ -189,7 +191,7 @@ impl Watches {
     pub fn end_wait(&mut self, now: Nanos, origin: crate::Origin) -> bool {
         let watch = self.waiting.take_now(now, origin).or_else(|| self.pacing.take(now, origin));
         let Some(watch) = watch else {
-            self.impatient.insert(origin);
+            self.ended_before_waiting.insert(origin);
             return false;
         };
         self.ready.extend([Watch { until: watch.received_at, ..watch }]);
@@ -205,10 +207,10 @@ impl Watches {
 
     /// Handles the watches that wait for the history to begin. On a follower, each heartbeat causes
     /// a call.
-    fn poll_early(&mut self, cx: &mut Context) {
+    fn poll_history(&mut self, cx: &mut Context) {
         let has_begun = cx.replica.rows().floor().is_some();
         if has_begun || cx.replica.is_stopping() || !may_begin_history(cx) {
-            self.ready.extend(self.early.drain(..));
+            self.ready.extend(self.awaiting_history.drain(..));
         } else {
             self.ask_for_history(cx);
         }
@@ -272,6 +274,7 @@ impl Watches {
     /// Serves the ready watches, up to the turn's share of steps and bytes.
     pub fn serve(&mut self, cx: &mut Context) {
         self.take_results(cx);
+        // The apply step only fills `recent_changes`. The waiting watches look for theirs here.
         self.ready.extend(self.waiting.take_changed(cx.now, &cx.replica.apply.recent_changes));
         if cx.replica.lifecycle().sends_clients_away() {
             self.ready.extend(self.waiting.take_rest(cx.now));
@@ -291,8 +294,8 @@ impl Watches {
         self.ready.extend(self.catch_up.take_due(cx.now, last, has_many_writes));
         self.results.forget_old(cx.now);
         self.previous.forget_old(cx.now);
-        if !self.early.is_empty() {
-            self.poll_early(cx);
+        if !self.awaiting_history.is_empty() {
+            self.poll_history(cx);
         }
         self.reauthorize_waiting(cx);
         let mut steps = SCAN_TURN_STEPS;
@@ -310,12 +313,14 @@ impl Watches {
             turn_bytes += bytes;
         }
         if self.ready.is_empty() {
-            let Self { impatient, searches, previous, early, catch_up, .. } = self;
-            impatient.retain(|origin| {
+            let Self {
+                ended_before_waiting, searches, previous, awaiting_history, catch_up, ..
+            } = self;
+            ended_before_waiting.retain(|origin| {
                 searches.has(origin)
                     || previous.has(origin)
                     || catch_up.has(origin)
-                    || early.iter().any(|watch| watch.ticket.origin == *origin)
+                    || awaiting_history.iter().any(|watch| watch.ticket.origin == *origin)
             });
         }
         self.previous.start_job(cx);
@@ -325,7 +330,7 @@ impl Watches {
     /// Answers a watch, or finds out what it waits for.
     fn look_for_changes(&mut self, cx: &mut Context, mut watch: Watch, steps: &mut usize) {
         *steps = steps.saturating_sub(1);
-        if self.impatient.remove(&watch.ticket.origin) {
+        if self.ended_before_waiting.remove(&watch.ticket.origin) {
             watch.until = watch.received_at;
         }
         let ticket = &watch.ticket;
@@ -343,7 +348,7 @@ impl Watches {
             let refused = match cx.replica.phase() {
                 Phase::Running if !is_stopping && may_begin_history(cx) => {
                     self.ask_for_history(cx);
-                    return self.early.push(watch);
+                    return self.awaiting_history.push(watch);
                 }
                 Phase::Running => cx.no_leader(ticket.opcode),
                 _ => cx.refuse_stopping(ticket.opcode),
@@ -376,7 +381,7 @@ impl Watches {
             if is_stopping || sends_away || watch.until <= cx.now {
                 // A later number may still get changes.
                 let none = Changes { changes: Vec::new(), through: watch.next.prev().min(last) };
-                return end_watch(cx, &watch, none);
+                return reply_with_changes(cx, &watch, none);
             }
             return self.waiting.add(watch);
         }
@@ -463,7 +468,7 @@ impl Watches {
         let size = ReadSize::of_bytes(found.changes.iter().map(Change::size).sum());
         if size == ReadSize::Small || has_memory {
             self.catch_up.replied(cx.now, &watch, found.through, cx.replica.machine().last_seq());
-            return end_watch(cx, &watch, found);
+            return reply_with_changes(cx, &watch, found);
         }
 
         let Slot { user, origin, .. } = *watch.ticket;
@@ -587,7 +592,7 @@ impl Feature for Watches {
         let is_open = |watch: &Watch| watch.ticket.is_open();
         self.searches.drop_cancelled();
         self.previous.retain(is_open);
-        self.early.retain(is_open);
+        self.awaiting_history.retain(is_open);
         self.without_memory.retain(is_open);
     }
 
@@ -596,7 +601,7 @@ impl Feature for Watches {
         self.waiting.drop_closed(conn);
         self.searches.drop_closed(conn);
         self.previous.retain(is_open);
-        self.early.retain(is_open);
+        self.awaiting_history.retain(is_open);
     }
 }
 
@@ -612,7 +617,7 @@ fn check_again(cx: &Context, watch: &Watch) -> Result<(), Refusal> {
     regions::check_watch_region(cx, &watch.ticket, (start, end))
 }
 
-fn end_watch(cx: &mut Context, watch: &Watch, changes: Changes) {
+fn reply_with_changes(cx: &mut Context, watch: &Watch, changes: Changes) {
     let response = Response::Changes { floor: cx.replica.first_change(), changes };
     cx.finish(&watch.ticket, response);
 }
@@ -621,7 +626,7 @@ fn end_watch(cx: &mut Context, watch: &Watch, changes: Changes) {
 /// then begins where this one has stopped.
 fn report_progress(cx: &mut Context, watch: &Watch) -> bool {
     let Some(through) = watch.ticket.progress.get() else { return false };
-    end_watch(cx, watch, Changes { changes: Vec::new(), through });
+    reply_with_changes(cx, watch, Changes { changes: Vec::new(), through });
     true
 }
 

@@ -29,7 +29,7 @@ const SPACE_RETRY_MS: u32 = 100;
 pub(super) struct Backlog<'a> {
     pub throttle: &'a Throttle,
     /// The bytes of the local writes that wait to be proposed.
-    pub turn_bytes: usize,
+    pub unproposed_bytes: usize,
     /// The bytes of the earlier batches in the same forwarded proposal.
     pub proposal_bytes: usize,
     /// All forwarded batches. Admission counts the local ones.
@@ -47,7 +47,7 @@ pub(super) fn check(
     batch: &BatchRef<'_>,
     txn: Option<&Txn>,
 ) -> Result<(), Refusal> {
-    let ahead = backlog.turn_bytes + backlog.proposal_bytes;
+    let ahead = backlog.unproposed_bytes + backlog.proposal_bytes;
     check_uncommitted(cx, ticket.user, batch, ahead)?;
     check_space(cx, batch, txn)?;
     check_space_of_majority(cx, batch, txn, ahead)?;
@@ -57,7 +57,7 @@ pub(super) fn check(
         opcode,
         ticket.deadline,
         batch.as_bytes().len(),
-        backlog.turn_bytes,
+        backlog.unproposed_bytes,
     )?;
     if txn.is_some() {
         if batch.lease_user().is_some() {
@@ -102,7 +102,7 @@ pub(super) fn count(cx: &mut Context, conn: u64, batch: &BatchRef<'_>) {
 fn check_new_session(cx: &mut Context, who: Registrant<'_>) -> Result<(), Refusal> {
     cx.admission.session_pace.check(cx.now, who).map_err(|wait_ns| {
         let message = "too many sessions were registered recently; use one session for many writes";
-        cx.admission.busy(Effect::NotApplied, BusyReason::Turn, whole_ms(wait_ns), message)
+        cx.admission.busy(Effect::NotApplied, BusyReason::Prerequisite, whole_ms(wait_ns), message)
     })
 }
 

@@ -33,13 +33,13 @@ use beachdb_raft::LogView;
 use beachdb_raft::message::Proposal;
 use beachdb_raft::message::ProposalReply;
 use beachdb_store::apply::Outcome;
+use beyond_window::BeyondWindow;
 use checks::Backlog;
 use forwarding::Forwarding;
-use held::Held;
 use proposals::{Decision, LocalWrites, Proposals};
 use std::rc::Rc;
 use throttle::Throttle;
-use turn::Turn;
+use unproposed::Unproposed;
 use window::Window;
 
 use crate::requests::admission::fair_queue::UserId;
@@ -54,13 +54,13 @@ use beachdb_raft::{Entry, ProposeError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 
+mod beyond_window;
 mod checks;
 pub mod commands;
 pub mod forwarding;
-mod held;
 pub mod proposals;
 pub mod throttle;
-mod turn;
+mod unproposed;
 mod window;
 
 /// A write that may have to be proposed (again).
@@ -79,13 +79,13 @@ fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Slot, batch: &Bytes) {
 /// The writes that are admitted and not applied yet.
 #[derive(Default)]
 pub(crate) struct Writes {
-    beyond_window: Held,
-    is_held_for_split: bool,
+    beyond_window: BeyondWindow,
+    is_paused_for_split: bool,
     window: Window,
     /// As of the last turn: the bytes that forwarding has yet to place in a log. It is `None` on
     /// the only voter, which needs no window.
     unplaced_bytes: Option<usize>,
-    turn: Turn,
+    unproposed: Unproposed,
     throttle: Throttle,
     /// The bytes of the batches that each user has sent to this node since its start.
     written: BTreeMap<UserId, u64>,
@@ -153,7 +153,7 @@ impl Writes {
         }
         let backlog = Backlog {
             throttle: &self.throttle,
-            turn_bytes: self.waiting_bytes(),
+            unproposed_bytes: self.waiting_bytes(),
             proposal_bytes: 0,
             forwarded: self.proposals.load(),
         };
@@ -167,7 +167,7 @@ impl Writes {
         ticket.set_state(State::Unconfirmed(Stage::Queue));
         *self.written.entry(ticket.user).or_default() += batch.as_bytes().len() as u64;
         if self.beyond_window.is_empty() && self.fits_window(batch.as_bytes().len()) {
-            self.turn.add(ticket, batch);
+            self.unproposed.add(ticket, batch);
         } else {
             self.beyond_window
                 .push(Pending { ticket, batch: Bytes::copy_from_slice(batch.as_bytes()) });
@@ -180,7 +180,7 @@ impl Writes {
 
     /// The batches that wait to be proposed.
     pub fn waiting_batches(&self) -> impl Iterator<Item = &[u8]> {
-        self.turn
+        self.unproposed
             .batches()
             .chain(self.beyond_window.batches())
             .chain(self.forwarding.waiting_batches())
@@ -188,14 +188,14 @@ impl Writes {
 
     /// The bytes of the writes that wait to be proposed.
     fn waiting_bytes(&self) -> usize {
-        self.turn.bytes() + self.beyond_window.bytes()
+        self.unproposed.bytes() + self.beyond_window.bytes()
     }
 
     fn fits_window(&self, bytes: usize) -> bool {
-        self.unplaced_bytes.is_none_or(|it| self.window.admits(it + self.turn.bytes(), bytes))
+        self.unplaced_bytes.is_none_or(|it| self.window.admits(it + self.unproposed.bytes(), bytes))
     }
 
-    fn held_fits_window(&self) -> bool {
+    fn next_fits_window(&self) -> bool {
         self.beyond_window.next_bytes().is_some_and(|bytes| self.fits_window(bytes))
     }
 
@@ -205,41 +205,41 @@ impl Writes {
     }
 
     /// Moves held writes to this turn. A node that stops or gives up forwarding takes all of them.
-    fn release_held(&mut self, cx: &Context, is_stopping: bool) {
+    fn release_into_window(&mut self, cx: &Context, is_stopping: bool) {
         self.measure_window(cx);
         if self.beyond_window.is_empty() {
             return;
         }
 
         let takes_all = is_stopping || self.forwarding.gives_up(cx);
-        while (takes_all || self.held_fits_window())
+        while (takes_all || self.next_fits_window())
             && let Some(Pending { ticket, batch }) = self.beyond_window.pop()
         {
-            self.turn.add(ticket, BatchRef::of_valid(&batch));
+            self.unproposed.add(ticket, BatchRef::of_valid(&batch));
         }
     }
 
     /// Whether writes wait until the node knows the leader, its own state, the users' rights, or
     /// the outcomes of earlier writes. They also wait shortly before a split, and until the first
     /// session can get its offset.
-    pub fn are_held(&self, cx: &Context) -> bool {
+    pub fn are_paused(&self, cx: &Context) -> bool {
         let replica = &cx.replica;
         let is_sure = || {
             replica.has_caught_up()
                 && replica.knows_users()
                 && replica.is_member()
                 && !self.awaits_user_change(cx)
-                && !(replica.blocks_sessions() && self.turn.batches().any(begins_session))
+                && !(replica.blocks_sessions() && self.unproposed.batches().any(begins_session))
         };
         // A write of an earlier term may have to be proposed again, before the later ones of its
         // connection.
         cx.leadership.is_moving()
-            || self.is_held_for_split
+            || self.is_paused_for_split
             || replica.leads() && (!is_sure() || self.forwarding.has_undecided())
     }
 
-    pub const fn hold_for_split(&mut self, is_held: bool) {
-        self.is_held_for_split = is_held;
+    pub const fn pause_for_split(&mut self, is_held: bool) {
+        self.is_paused_for_split = is_held;
     }
 
     /// Whether another node may have acknowledged a change of users that this leader has not
@@ -252,14 +252,14 @@ impl Writes {
     /// [`Writes::placed`].
     pub fn end_turn(&mut self, cx: &mut Context) -> Option<Vec<Bytes>> {
         self.throttle.release(cx);
-        self.release_held(cx, cx.replica.phase() != Phase::Running);
+        self.release_into_window(cx, cx.replica.phase() != Phase::Running);
         if !cx.replica.leads() || !self.forwarding.is_idle() {
             self.forward(cx);
         }
-        if !self.turn.has_writes() {
+        if !self.unproposed.has_writes() {
             return None;
         }
-        if self.are_held(cx) {
+        if self.are_paused(cx) {
             if !cx.leadership.is_moving() && cx.replica.space.log_is_full() {
                 // The entries in the log must be applied first. The log's next attempt is soon
                 // enough.
@@ -268,26 +268,26 @@ impl Writes {
             return None;
         }
         if cx.replica.phase() != Phase::Running {
-            for ticket in self.turn.take_tickets() {
+            for ticket in self.unproposed.take_tickets() {
                 cx.finish(&ticket, cx.refuse_stopping(ticket.opcode));
             }
             return None;
         }
-        let count = self.throttle.let_in(cx, self.turn.sizes());
+        let count = self.throttle.let_in(cx, self.unproposed.sizes());
         self.offer_first(cx, count)
     }
 
     /// Like [`Writes::end_turn`], but without the throttle, because the node is about to stop.
     pub fn end_last_turn(&mut self, cx: &mut Context) -> Option<Vec<Bytes>> {
         self.throttle.release(cx);
-        self.release_held(cx, true);
+        self.release_into_window(cx, true);
         self.forward(cx);
-        if self.are_held(cx) { None } else { self.offer_first(cx, self.turn.len()) }
+        if self.are_paused(cx) { None } else { self.offer_first(cx, self.unproposed.len()) }
     }
 
     fn forward(&mut self, cx: &mut Context) {
-        let are_held = self.are_held(cx);
-        self.forwarding.end_turn(cx, &mut self.turn, are_held);
+        let are_paused = self.are_paused(cx);
+        self.forwarding.end_turn(cx, &mut self.unproposed, are_paused);
         self.measure_window(cx);
     }
 
@@ -298,7 +298,7 @@ impl Writes {
             return None;
         }
         let mut payloads = Vec::with_capacity(count);
-        let (writes, shared_bytes) = self.turn.take_first(count);
+        let (writes, shared_bytes) = self.unproposed.take_first(count);
         let first = cx.replica.log().last().0.next();
         for Pending { ticket, batch } in writes {
             let place = LogIndex(first.0 + payloads.len() as u64);
@@ -437,8 +437,8 @@ impl Writes {
         proposal: &Proposal,
     ) -> Option<Decision> {
         let local = LocalWrites {
-            are_held: self.are_held(cx),
-            turn_bytes: self.waiting_bytes(),
+            are_paused: self.are_paused(cx),
+            unproposed_bytes: self.waiting_bytes(),
             throttle: &mut self.throttle,
         };
         self.proposals.decide(cx, local, sender, proposal)
@@ -485,22 +485,22 @@ impl Writes {
 
     /// When a turn has work without another event. A time in the past means now.
     pub fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        if self.held_fits_window() {
+        if self.next_fits_window() {
             return Some(Nanos::ZERO);
         }
-        if !self.turn.has_writes() && self.forwarding.is_idle() {
+        if !self.unproposed.has_writes() && self.forwarding.is_idle() {
             return None;
         }
-        let are_held = self.are_held(cx);
-        let turn = (self.turn.has_writes() && !are_held).then(|| self.throttle.due_at());
-        turn.into_iter().chain(self.forwarding.due_at(cx, are_held)).min()
+        let are_paused = self.are_paused(cx);
+        let turn = (self.unproposed.has_writes() && !are_paused).then(|| self.throttle.due_at());
+        turn.into_iter().chain(self.forwarding.due_at(cx, are_paused)).min()
     }
 }
 
 impl Feature for Writes {
     fn drop_cancelled(&mut self, cx: &mut Context) {
         self.beyond_window.drop_cancelled();
-        self.turn.drop_cancelled();
+        self.unproposed.drop_cancelled();
         self.forwarding.drop_cancelled();
         // The entry of an orphan may never be decided.
         self.orphans.retain(|_, ticket| !ticket.is_cancelled());
@@ -619,7 +619,7 @@ pub(crate) fn propose_refused(cx: &mut Context, opcode: Opcode, refusal: &Propos
         | ProposeError::NotCaughtUp { .. }
         | ProposeError::NoMajorityLeft { .. } => cx.admission.busy(
             effect,
-            BusyReason::Turn,
+            BusyReason::Prerequisite,
             crate::replica::raft::peers::NO_LEADER_RETRY_MS,
             refusal.to_string(),
         ),

@@ -76,7 +76,7 @@ impl Connection {
                     explain: false,
                     is_watch: false,
                 });
-                host.take(INLINE_ID, request, self.lifetime(0), line.len());
+                host.submit_request(INLINE_ID, request, self.lifetime(0), line.len());
             }
             Err(e) => self.write_text_error(now, e.reply()),
         }

@@ -412,7 +412,12 @@ pub(crate) fn check(cx: &mut Context, ticket: &Slot, command: &Command<'_>) -> R
         }
         Login::Undecided if opcode.is_write() => {
             let message = "this node could not check the login of this connection; log in again";
-            return Err(cx.admission.busy(proto::Effect::NotApplied, BusyReason::Turn, 0, message));
+            return Err(cx.admission.busy(
+                proto::Effect::NotApplied,
+                BusyReason::Prerequisite,
+                0,
+                message,
+            ));
         }
         _ => {}
     }
@@ -495,7 +500,7 @@ pub(crate) fn is_unauthenticated(cx: &Context, conn: u64) -> bool {
 }
 
 pub(crate) fn users_unknown(cx: &mut Context, opcode: Opcode) -> Refusal {
-    cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, USERS_UNKNOWN)
+    cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Prerequisite, 0, USERS_UNKNOWN)
 }
 
 /// Authorizes a read again before it is executed, if users have changed since its admission.
@@ -608,7 +613,7 @@ pub(crate) fn check_session(
             return Ok(());
         }
         let message = format!("the owner of session {id} is not known on this node yet; retry");
-        return Err(cx.admission.busy(not_applied, BusyReason::Turn, 0, message));
+        return Err(cx.admission.busy(not_applied, BusyReason::Prerequisite, 0, message));
     }
     let user = cx.access.who(caller, cx.replica.rows().users()).map(Account::name);
     match cx.replica.rows().session_owner(id) {

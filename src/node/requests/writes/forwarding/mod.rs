@@ -25,7 +25,7 @@
 //!   without progress, so that its client can use another node. The other writes wait until their
 //!   deadlines.
 
-use super::turn::Turn;
+use super::unproposed::Unproposed;
 use super::{Pending, answer_write};
 use crate::NodeConfig;
 use crate::replica::Phase;
@@ -228,7 +228,12 @@ impl Forwarding {
 
     /// The end of a turn. A node that does not lead takes the turn's writes, and sends what it can.
     /// A leader puts the waiting writes before the turn's.
-    pub(super) fn end_turn(&mut self, cx: &mut Context, turn: &mut Turn, holds_writes: bool) {
+    pub(super) fn end_turn(
+        &mut self,
+        cx: &mut Context,
+        unproposed: &mut Unproposed,
+        holds_writes: bool,
+    ) {
         if cx.replica.phase() == Phase::Closing {
             return;
         }
@@ -239,15 +244,15 @@ impl Forwarding {
         self.ask_for_replies(cx);
         if cx.replica.leads() {
             if !self.waiting.is_empty() && !holds_writes {
-                turn.put_first(self.waiting.drain(..));
+                unproposed.put_first(self.waiting.drain(..));
             }
             return;
         }
         if cx.leadership.is_moving() {
             return;
         }
-        if turn.has_writes() && cx.replica.phase() == Phase::Running {
-            self.take_turn(cx, turn);
+        if unproposed.has_writes() && cx.replica.phase() == Phase::Running {
+            self.take_turn(cx, unproposed);
         }
         if self.waiting.is_empty() {
             return;
@@ -261,11 +266,11 @@ impl Forwarding {
         }
     }
 
-    fn take_turn(&mut self, cx: &mut Context, turn: &mut Turn) {
+    fn take_turn(&mut self, cx: &mut Context, unproposed: &mut Unproposed) {
         if self.waiting.is_empty() && self.sent.is_empty() {
             self.waits_since = cx.now.max(self.waits_since);
         }
-        for write in turn.take_pending() {
+        for write in unproposed.take_pending() {
             let Slot { origin, opcode, .. } = *write.ticket;
             if self.takes(origin.conn, forwarded_as(cx, opcode, &write.batch)) {
                 self.waiting.push_back(write);

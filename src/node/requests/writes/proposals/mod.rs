@@ -130,8 +130,8 @@ impl Decision {
 /// The state of the leader's own writes.
 pub(super) struct LocalWrites<'a> {
     pub throttle: &'a mut Throttle,
-    pub turn_bytes: usize,
-    pub are_held: bool,
+    pub unproposed_bytes: usize,
+    pub are_paused: bool,
 }
 
 impl Proposals {
@@ -296,7 +296,7 @@ impl Proposals {
         // An origin that lacks entries of this log may get a snapshot, which would hide the
         // outcomes from it.
         let needed = replica.last_user_change().max(replica.log().first_index().prev());
-        if !replica.leads() || replica.is_stopping() || !is_member || local.are_held {
+        if !replica.leads() || replica.is_stopping() || !is_member || local.are_paused {
             decision.reply.pause_ms = pause_ms(cx);
         } else if proposal.applied < needed {
             decision.reply.wait_for = needed;
@@ -305,7 +305,7 @@ impl Proposals {
             decision.reply = refuse_all(proposal, why);
         } else {
             self.admit_batches(cx, &mut local, proposal, decision);
-            let held_ns = local.throttle.held_ns(&cx.replica, cx.now, local.turn_bytes);
+            let held_ns = local.throttle.held_ns(&cx.replica, cx.now, local.unproposed_bytes);
             decision.reply.pause_ms = whole_ms(held_ns);
         }
     }
@@ -394,7 +394,7 @@ impl Proposals {
         let slot = Slot::new(cx.now, origin, UserId::default(), Opcode::Write, lifetime, bytes);
         let backlog = Backlog {
             throttle: local.throttle,
-            turn_bytes: local.turn_bytes,
+            unproposed_bytes: local.unproposed_bytes,
             proposal_bytes,
             forwarded: self.load,
         };

@@ -1,4 +1,4 @@
-//! [`WireSnapshots`]: the read snapshots that are pinned for scans that continue in another
+//! [`PinnedSnapshots`]: the read snapshots that are pinned for scans that continue in another
 //! request.
 //!
 //! Their number is bounded ([`MAX_WIRE_SNAPSHOTS`]). At the limit, the user with the most snapshots
@@ -37,11 +37,11 @@ impl PinnedSnapshot {
 
 /// The pinned snapshots. A method that removes one returns the sequence number to release.
 #[derive(Debug, Default)]
-pub(crate) struct WireSnapshots {
+pub(crate) struct PinnedSnapshots {
     held: BTreeMap<SequenceNumber, PinnedSnapshot>,
 }
 
-impl WireSnapshots {
+impl PinnedSnapshots {
     /// How many are held.
     pub fn len(&self) -> usize {
         self.held.len()
@@ -68,7 +68,7 @@ impl WireSnapshots {
         true
     }
 
-    /// The scan of a [`WireSnapshots::begin_use`] that returned true is over.
+    /// The scan of a [`PinnedSnapshots::begin_use`] that returned true is over.
     pub fn end_use(&mut self, seq: SequenceNumber, now: Nanos) {
         let held = self.held.get_mut(&seq).expect("a snapshot in use stays in the table");
         held.users -= 1;
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_lives_a_ttl_from_its_last_use() {
-        let mut table = WireSnapshots::default();
+        let mut table = PinnedSnapshots::default();
         assert_eq!(table.keep(SequenceNumber(5), Nanos(0), ""), None);
         assert!(table.begin_use(SequenceNumber(5), Nanos(TTL - 1)));
         assert_eq!(table.expire(Nanos(9 * TTL)), [], "not while a scan reads it");
@@ -152,7 +152,7 @@ mod tests {
     fn a_snapshot_that_is_always_in_use_has_an_end() {
         const LIFE: u64 = WIRE_SNAPSHOT_LIFE_MS * 1_000_000;
         let seq = SequenceNumber(5);
-        let mut table = WireSnapshots::default();
+        let mut table = PinnedSnapshots::default();
         assert_eq!(table.keep(seq, Nanos(0), ""), None);
         let mut now = Nanos(0);
         while table.begin_use(seq, now) {
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn one_hold_per_sequence_number() {
-        let mut table = WireSnapshots::default();
+        let mut table = PinnedSnapshots::default();
         assert_eq!(table.keep(SequenceNumber(5), Nanos(0), ""), None);
         assert_eq!(table.keep(SequenceNumber(5), Nanos(1), ""), Some(SequenceNumber(5)));
         assert_eq!(table.len(), 1);
@@ -187,7 +187,7 @@ mod tests {
     /// Guarantee: R5
     #[test]
     fn abandoned_scans_evict_only_those_of_their_user() {
-        let mut table = WireSnapshots::default();
+        let mut table = PinnedSnapshots::default();
         table.keep(SequenceNumber(1), Nanos(0), "careful");
         for n in 1..3 * MAX_WIRE_SNAPSHOTS as u64 {
             table.keep(SequenceNumber(n), Nanos(n), "careless");
@@ -199,7 +199,7 @@ mod tests {
     /// Guarantee: R5
     #[test]
     fn at_the_limit_the_least_recently_used_makes_room() {
-        let mut table = WireSnapshots::default();
+        let mut table = PinnedSnapshots::default();
         for n in 0..MAX_WIRE_SNAPSHOTS as u64 {
             assert_eq!(table.keep(SequenceNumber(n), Nanos(n), ""), None);
         }

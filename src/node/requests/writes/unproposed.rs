@@ -1,4 +1,4 @@
-//! [`Turn`]: the writes that are admitted and not proposed yet.
+//! [`Unproposed`]: the writes that are admitted and not proposed yet.
 
 use super::Pending;
 use crate::requests::table::Ticket;
@@ -13,7 +13,7 @@ use std::ops::Range;
 /// position among all bytes since the start, and the later ones are neither moved nor counted
 /// again.
 #[derive(Debug, Default)]
-pub(super) struct Turn {
+pub(super) struct Unproposed {
     /// Each range lies within `bytes`, and they ascend.
     writes: VecDeque<(Ticket, Range<usize>)>,
     /// The batches in one allocation, which the log's entries then share.
@@ -22,7 +22,7 @@ pub(super) struct Turn {
     start: usize,
 }
 
-impl Turn {
+impl Unproposed {
     /// Adds an admitted write to this turn's group. The batch is copied, once.
     pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
         let start = self.start + self.bytes.len();

@@ -1,4 +1,4 @@
-//! [`Held`]: the writes that do not fit in the [window](super::window) yet.
+//! [`BeyondWindow`]: the writes that do not fit in the [window](super::window) yet.
 //!
 //! Connections take turns by bytes, as in start-time fair queueing. So one client's burst does not
 //! delay the small writes of others. The writes of a connection keep their order.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// A fair queue of writes. Its virtual time counts bytes.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct BeyondWindow {
     /// By start time, and then in the order of arrival.
     writes: BTreeMap<(u64, u64), Pending>,
     arrivals: u64,
@@ -19,7 +19,7 @@ pub(super) struct Held {
     bytes: usize,
 }
 
-impl Held {
+impl BeyondWindow {
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
