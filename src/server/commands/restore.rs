@@ -335,26 +335,26 @@ pub(crate) fn before_start(
     random: &mut dyn Random,
 ) -> Result<(), RestoreError> {
     let mut restore = args.restore(config, at, random);
-    let details = match restore.run(env, random, Reporting::Log)? {
-        Source::File(source) => format!("source={source:?}"),
-        Source::Checkpoint(done) => {
-            let Restored { description, origin, report, linked, copied_bytes, .. } = *done;
-            format!(
-                "from_cluster={} entry={} last_seq={} tables={} bytes={} linked={linked} \
-                 copied_bytes={copied_bytes}",
-                origin.cluster_id,
-                description.applied.0,
-                description.last_seq,
-                report.tables,
-                report.bytes
-            )
-        }
-    };
+    let source = restore.run(env, random, Reporting::Log)?;
     let RestorePlan { cluster_id, cluster, .. } = restore.plan;
-    log::info!(
-        "restore: done, this node is the only member of a new cluster cluster={cluster_id} \
-         uid={cluster} {details}"
-    );
+    match source {
+        Source::File(source) => log::info!(
+            "restore: done, this node is the only member of a new cluster cluster={cluster_id} \
+             uid={cluster} source={source:?}"
+        ),
+        Source::Checkpoint(done) => log::info!(
+            "restore: done, this node is the only member of a new cluster cluster={cluster_id} \
+             uid={cluster} from_cluster={} entry={} last_seq={} tables={} bytes={} linked={} \
+             copied_bytes={}",
+            done.origin.cluster_id,
+            done.description.applied.0,
+            done.description.last_seq,
+            done.report.tables,
+            done.report.bytes,
+            done.linked,
+            done.copied_bytes
+        ),
+    }
     Ok(())
 }
 
