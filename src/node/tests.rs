@@ -614,8 +614,8 @@ fn a_get_that_waits_for_those_before_it_says_so() {
 #[test]
 #[ignore = "long"]
 fn few_scans_run_at_once_and_the_others_wait_for_them() {
-    // Each reserves 12 MiB, and a sixteenth of the 448 MiB stays free for small reads.
-    const MAX_RUNNING_SCANS: usize = 35;
+    // Each reserves 12 MiB, and 3/16 of the 448 MiB stay free for small reads and other kinds.
+    const MAX_RUNNING_SCANS: usize = 30;
     let mut batch = WriteBatch::new();
     for n in 0..6_000 {
         batch.put(format!("k{n:06}").as_bytes(), b"").unwrap();
@@ -666,8 +666,8 @@ fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
     }
     assert_eq!(
         read_stats(&cluster).on_disk as usize,
-        121,
-        "15/16 of 64 MiB and one more read, with 512 bytes a key"
+        105,
+        "13/16 of 64 MiB and one more read, with 512 bytes a key"
     );
     assert_ne!(cluster.node(1).next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     cluster.driver(1).settle();

@@ -42,7 +42,13 @@ impl<R: Recorder> Host for FakeHost<R> {
         false
     }
 
-    fn take(&mut self, id: u64, request: Request<'_>, time: Range<Nanos>, bytes: usize) -> Receipt {
+    fn submit_request(
+        &mut self,
+        id: u64,
+        request: Request<'_>,
+        time: Range<Nanos>,
+        bytes: usize,
+    ) -> Receipt {
         let login = matches!(request, Request::Auth(_)).then_some(LoginStep::Check);
         self.asked.request(id, request, time, bytes);
         Receipt { refusal: self.is_busy.then_some(ErrorCode::Busy), login }

@@ -251,8 +251,7 @@ impl Node {
         self.apply_committed()?;
 
         // 3. The cluster's features see the newest state, and plan their next turns. A split
-        // follows
-        //    the clients' writes, because it waits for them.
+        //    follows the clients' writes, because it waits for them.
         self.cx.wakeup = Nanos::MAX;
         self.cluster.end_turn(&mut self.cx, &mut self.requests);
 

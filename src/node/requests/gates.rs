@@ -5,17 +5,19 @@
 //! [`READ_TURN_BYTES`] of work in a turn, so that a long read delays no other request. What is left
 //! waits for the next turn, which begins at once.
 //!
-//! Invariant: an idle gate admits one read even without memory, so one kind of read cannot stop
-//! another.
+//! Invariants:
+//! - The gates share the memory by the same rule as users, so each kind of read gets a part.
+//! - An idle gate admits one read even without memory, so no read starves.
 
+use super::admission::fair_queue::UserId;
 use super::admission::fair_queue::{FairQueue, Requester};
-use super::admission::fair_queue::{ReplyMemoryCheck, UserId};
 use super::context::Context;
 use super::reads::size::ReadSize;
 use super::table::Slot;
 use super::tasks::{self, with};
 use beachdb_base::executor::{TaskId, suspend};
 use beachdb_base::limits::MAX_MULTI_GET_BYTES;
+use beachdb_base::limits::reserve_for_others;
 use beachdb_base::limits::{READ_TURN_BYTES, SCAN_TURN_STEPS};
 use beachdb_base::trace::Stage;
 use beachdb_store::kv::Machine;
@@ -23,9 +25,6 @@ use std::collections::VecDeque;
 
 /// The work of examining one entry, in bytes.
 pub(crate) const STEP_BYTES: usize = READ_TURN_BYTES / SCAN_TURN_STEPS;
-
-/// What a small read reserves. Its estimate is far lower, but ignores compression.
-const SMALL_RESULT_BYTES: usize = 1 << 20;
 
 /// A kind of long read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +34,7 @@ pub(crate) enum Gate {
     SmallTxns,
     Txns,
     MultiGets,
-    /// The keys of a lease, or a page of all leases.
+    /// The keys of a lease, or a page of all leases. One runs at a time.
     Listings,
     Scans,
 }
@@ -45,14 +44,10 @@ impl Gate {
     const ALL: [Self; 5] =
         [Self::SmallTxns, Self::Txns, Self::MultiGets, Self::Listings, Self::Scans];
 
-    /// The memory that a read of this size reserves when it enters.
-    const fn result_bytes(self, size: ReadSize) -> usize {
-        match (self, size) {
-            // A multi-get reserves what it finds in its first step.
-            (Self::MultiGets, _) => 0,
-            (Self::SmallTxns | Self::Scans, ReadSize::Small) => SMALL_RESULT_BYTES,
-            _ => MAX_MULTI_GET_BYTES,
-        }
+    /// The memory that a read reserves when it enters. An estimate is no bound, because it ignores
+    /// compression. A multi-get instead reserves what it finds in its first step.
+    const fn result_bytes(self) -> usize {
+        if matches!(self, Self::MultiGets) { 0 } else { MAX_MULTI_GET_BYTES }
     }
 }
 
@@ -61,6 +56,7 @@ impl Gate {
 pub(crate) struct Place {
     gate: Gate,
     requester: Requester,
+    bytes: usize,
 }
 
 #[derive(Default)]
@@ -71,8 +67,9 @@ struct Queues {
     running: VecDeque<TaskId>,
     /// The read that ran last came from `waiting`.
     was_new: bool,
-    /// The number of tasks that have entered.
+    /// The tasks that have entered, and the memory that they have reserved.
     entered: usize,
+    reserved_bytes: usize,
     /// The work of this turn, in bytes.
     spent: usize,
 }
@@ -101,14 +98,18 @@ impl Gates {
 
 /// The requester of the read that may enter next.
 fn next_to_enter(cx: &Context, gate: Gate) -> Option<Requester> {
-    cx.gates.0[gate as usize].waiting.next(|user, size, conn| {
-        (size == ReadSize::Small || cx.has_memory(user, size, conn)) && fits(cx, gate, user, size)
-    })
+    let next = cx.gates.0[gate as usize].waiting.next_within(cx);
+    next.filter(|(user, size, _)| fits(cx, gate, *user, *size))
 }
 
 fn fits(cx: &Context, gate: Gate, user: UserId, size: ReadSize) -> bool {
-    cx.gates.0[gate as usize].entered == 0
-        || cx.admission.has_result_memory(user, size, gate.result_bytes(size))
+    let Queues { entered, reserved_bytes, .. } = cx.gates.0[gate as usize];
+    if entered == 0 {
+        return true;
+    }
+    let limit = cx.replica.config().request_memory.result_bytes;
+    let bytes = gate.result_bytes() + reserve_for_others(reserved_bytes, limit);
+    gate != Gate::Listings && cx.admission.has_result_memory(user, size, bytes)
 }
 
 /// Whether a new read may enter at once.
@@ -138,16 +139,22 @@ pub(crate) async fn enter(
 
     with(|cx| {
         ticket.spent(Stage::Queue, cx.now);
-        let reservation = ticket.reservation();
-        reservation
-            .reserve_result(gate.result_bytes(reservation.size().unwrap_or(ReadSize::Large)));
         cx.gates.0[gate as usize].entered += 1;
-        cx.tasks.running().place = Some(Place { gate, requester: ticket.requester() });
+        cx.tasks.running().place = Some(Place { gate, requester: ticket.requester(), bytes: 0 });
+        reserve(cx, ticket, gate.result_bytes());
     });
 }
 
 fn place(cx: &mut Context) -> &mut Place {
     cx.tasks.running().place.as_mut().expect("the task has entered a gate")
+}
+
+/// The running task reserves further memory for its result.
+pub(crate) fn reserve(cx: &mut Context, ticket: &Slot, bytes: usize) {
+    place(cx).bytes += bytes;
+    let Place { gate, bytes: total, .. } = *place(cx);
+    cx.gates.0[gate as usize].reserved_bytes += bytes;
+    ticket.reservation().reserve_result(total);
 }
 
 /// Counts the work of the running task on the event loop.
@@ -179,7 +186,9 @@ pub(crate) async fn pause() {
 
 /// A task has ended.
 pub(super) fn leave(cx: &mut Context, place: Place) {
-    cx.gates.0[place.gate as usize].entered -= 1;
+    let queues = &mut cx.gates.0[place.gate as usize];
+    queues.entered -= 1;
+    queues.reserved_bytes -= place.bytes;
 }
 
 /// Resets each gate's budget, and lets the reads continue.

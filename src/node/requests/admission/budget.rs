@@ -138,12 +138,10 @@ impl Budget {
             && total.bytes + bytes + for_small <= most(own.bytes, limit.bytes)
     }
 
-    /// Whether a holder has less than half of an equal share of `count` requests. All such holders
-    /// together have less than half of them, so a queue becomes shorter even if they are admitted.
-    pub fn is_light(&self, holder: Holder, count: usize) -> bool {
-        let Account { anonymous, holders, .. } = &self.0[Part::Requests as usize];
-        let holders = holders.len() + usize::from(anonymous.count > 0);
-        2 * self.held(Part::Requests, holder).count * holders < count
+    /// The number of holders that have a reservation in a part.
+    pub fn holders(&self, part: Part) -> usize {
+        let Account { anonymous, holders, .. } = &self.0[part as usize];
+        holders.len() + usize::from(anonymous.count > 0)
     }
 
     #[inline]
@@ -217,19 +215,5 @@ mod tests {
         let taken = priorities.map(|it| fill(&mut budget, Part::Results, Holder::Anonymous, it));
         assert_eq!(taken, [150, 10, 160]);
         assert!(budget.fits(Part::Requests, Holder::Anonymous, Priority::Large, 1_500));
-    }
-
-    #[test]
-    fn light_users_are_recognized() {
-        let holders = [0, 1, 2, 3].map(|user| Holder::of(Part::Requests, UserId(user), 1));
-        let [anonymous, many, few, _idle] = holders;
-        let mut budget = limited(1_600, 16_000);
-        (0..500).for_each(|_| budget.add(Part::Requests, anonymous, 1));
-        assert!(!budget.is_light(anonymous, 500), "it is the only user");
-
-        (0..500).for_each(|_| budget.add(Part::Requests, many, 1));
-        budget.add(Part::Requests, few, 1_001);
-        assert_eq!(holders.map(|it| budget.is_light(it, 1_001)), [false, false, true, true]);
-        assert!(!budget.is_light(few, 1), "it is the only user of this queue");
     }
 }

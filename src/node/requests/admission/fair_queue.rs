@@ -164,12 +164,11 @@ impl<T> FairQueue<T> {
     /// The requester of that item.
     #[inline]
     pub fn next_within(&self, memory: &impl ReplyMemoryCheck) -> Option<Requester> {
-        self.next(|user, size, conn| size == ReadSize::Small || memory.has_memory(user, size, conn))
+        self.next(|user, size, conn| memory.has_memory(user, size, conn))
     }
 
-    /// The next requester that `has_memory`, which is asked as in [`ReplyMemoryCheck`].
     #[inline]
-    pub fn next(
+    fn next(
         &self,
         has_memory: impl Fn(UserId, ReadSize, Option<u64>) -> bool,
     ) -> Option<Requester> {
@@ -180,7 +179,7 @@ impl<T> FairQueue<T> {
         for (user, sizes) in self.users.in_order() {
             for (size, connections) in sizes.in_order() {
                 // If the user has no memory, the search need not visit thousands of connections.
-                let passes = |conn| has_memory(user, size, conn);
+                let passes = |conn| size == ReadSize::Small || has_memory(user, size, conn);
                 if passes(None)
                     && let Some((_, conn)) = connections.order.iter().find(|it| passes(Some(it.1)))
                 {

@@ -159,8 +159,8 @@ impl Reservation {
         let to = self.queue();
 
         let load = &mut *self.load.borrow_mut();
-        load.waits[from].queued -= 1;
-        load.waits[to].queued += 1;
+        load.waits[from].leave(self.holder);
+        load.waits[to].enter(self.holder);
         size
     }
 
@@ -200,7 +200,7 @@ impl Drop for Reservation {
         let queue = self.queue();
         load.grants -= usize::from(self.opcode == Opcode::LeaseGrant);
         load.range_deletes -= self.range_deletes;
-        load.waits[queue].queued -= 1;
+        load.waits[queue].leave(self.holder);
         if self.is_served.get() {
             load.rate.served(self.bytes);
             load.waits[queue].finished += 1;
@@ -392,7 +392,7 @@ impl Admission {
         if part == Part::Requests {
             load.grants += usize::from(opcode == Opcode::LeaseGrant);
             load.range_deletes += range_deletes;
-            load.waits[queue].queued += 1;
+            load.waits[queue].enter(holder);
         }
         Ok(Reservation {
             load: Rc::clone(&self.load),
@@ -523,7 +523,7 @@ impl Admission {
         if load.waits[queue].stands()
             && !is_privileged(opcode)
             && wait_ns > max_wait_ns
-            && !load.budget.is_light(holder, queued)
+            && !load.waits[queue].is_light(holder, load.budget.holders(Part::Requests))
             && !is_light(queued)
         {
             let wait_ms = wait_ns / 1_000_000;
@@ -845,7 +845,7 @@ mod tests {
         let refused = admission.admit(at(3_000), &get(7_004, 3_000, 9_000)).unwrap_err();
         assert_eq!(code(refused).0, ErrorCode::Busy, "longer than anybody should wait");
         // Nothing is admitted, so nothing is measured, and the old measurement fades.
-        let mut forgets = admission.load.borrow().waits;
+        let mut forgets = admission.load.borrow().waits.clone();
         (0..3).for_each(|_| forgets[0].turn(at(3_000), WINDOW_NS));
         assert!(forgets[0].quickest_ns < 500 * MS, "{forgets:?}");
         let write = Arrival { opcode: Opcode::Put, ..get(7_005, 3_000, 9_000) };

@@ -1,9 +1,11 @@
 //! How fast requests are served, and how long a new one would wait.
 
+use super::budget::Holder;
 use beachdb_base::Nanos;
+use std::collections::BTreeMap;
 
 /// How long a new request would wait in one of the queues.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Wait {
     /// Response time of the fastest request in the last window of [`WINDOW_NS`] in which a request
     /// was answered. It is halved in each window since then.
@@ -12,6 +14,8 @@ pub(super) struct Wait {
     in_window: Option<(u64, Nanos)>,
     /// Requests that are admitted and not finished.
     pub(super) queued: usize,
+    /// The same for each user who is logged in, if it is not 0.
+    by_user: BTreeMap<Holder, usize>,
     /// With at least this many requests, a long wait means overload.
     stands_from: usize,
     /// Whether the queue was that long when the window began.
@@ -30,6 +34,37 @@ pub(super) struct Wait {
 impl Wait {
     pub(super) fn new(stands_from: usize) -> Self {
         Self { stands_from, ..Self::default() }
+    }
+
+    #[inline]
+    pub(super) fn enter(&mut self, holder: Holder) {
+        self.queued += 1;
+        if holder != Holder::Anonymous {
+            *self.by_user.entry(holder).or_default() += 1;
+        }
+    }
+
+    #[inline]
+    pub(super) fn leave(&mut self, holder: Holder) {
+        self.queued -= 1;
+        if holder != Holder::Anonymous {
+            let own = self.by_user.get_mut(&holder).expect("it has entered");
+            *own -= 1;
+            if *own == 0 {
+                self.by_user.remove(&holder);
+            }
+        }
+    }
+
+    /// Whether one of so many `holders` has less than half of an equal share of this queue. All
+    /// such holders together have less than half of it, so it becomes shorter even if they are
+    /// admitted.
+    pub(super) fn is_light(&self, holder: Holder, holders: usize) -> bool {
+        let own = match holder {
+            Holder::Anonymous => self.queued - self.by_user.values().sum::<usize>(),
+            _ => self.by_user.get(&holder).copied().unwrap_or(0),
+        };
+        2 * own * holders < self.queued
     }
 
     pub(super) fn answered(&mut self, now: Nanos, ns: u64) {
@@ -134,5 +169,26 @@ impl ServiceRate {
         };
         let longest = ms(requests, self.requests_per_s).max(ms(bytes, self.bytes_per_s));
         longest.clamp(RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX) as u32
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::requests::admission::fair_queue::UserId;
+
+    #[test]
+    fn light_users_are_recognized() {
+        let [many, few, idle] = [1, 2, 3].map(|user| Holder::User(UserId(user)));
+        let mut wait = Wait::new(1);
+        (0..500).for_each(|_| wait.enter(Holder::Anonymous));
+        assert!(!wait.is_light(Holder::Anonymous, 1), "it is the only user");
+
+        (0..500).for_each(|_| wait.enter(many));
+        wait.enter(few);
+        let all = [Holder::Anonymous, many, few, idle];
+        assert_eq!(all.map(|it| wait.is_light(it, 3)), [false, false, true, true]);
+        (0..500).for_each(|_| wait.leave(many));
+        assert_eq!((wait.queued, wait.by_user.len()), (501, 1));
     }
 }

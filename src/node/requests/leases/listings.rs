@@ -2,7 +2,7 @@
 //!
 //! The keys of a lease are on the disk, and may have up to
 //! [`MAX_LEASE_KEY_BYTES`](beachdb_base::limits::MAX_LEASE_KEY_BYTES). A page may examine all
-//! leases. So such a read reserves memory, and at most one begins in a turn.
+//! leases. So one such read runs at a time, and at most one begins in a turn.
 
 use super::{LeaseQuery, lease_info};
 use crate::requests::admission::access;

@@ -60,7 +60,7 @@ pub(super) async fn multi_get(ticket: &Slot, work: ReadWork) -> Result<Response,
 
         let bytes = gathered.bytes + keys.len() * STEP_BYTES;
         gates::charge(cx, bytes);
-        ticket.reservation().reserve_result(bytes);
+        gates::reserve(cx, ticket, bytes);
         looked.map(|()| at).map_err(|fault| failed(cx, ticket, &fault))
     })?;
 

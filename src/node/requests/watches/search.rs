@@ -9,6 +9,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::change::ChangesOf;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_env::Lane;
+use beachdb_store::kv::Slice;
 use beachdb_store::kv::{Lookup, ReadFault, SliceRange};
 
 /// A search collects at most this fraction of the capacity of the buffer of recent changes. That is
@@ -49,15 +50,24 @@ pub(super) async fn search(
         Ok(Lookup::Ready(found)) => return Some(Ok(found.into())),
         Err(fault) => return Some(Err(fault)),
     };
-    if size == Size::Small && has_many_keys(&range).await {
-        return None;
-    }
-
     let read = move || match reader {
         Some(reader) => Ok(LinkedChanges::read(read()?, &reader, max_bytes)),
         None => Ok(read()?.into()),
     };
-    Some(tasks::job(Lane::Read, read).await)
+
+    // One job probes and reads, because the loop must not drop the last reference to a memtable.
+    // The search meets any fault of the probe again.
+    let is_probed = size == Size::Small && range.single_key().is_none();
+    let probe = match is_probed.then(|| with(|cx| first_keys(cx, &range))) {
+        Some(Ok(Lookup::Ready(slice))) if slice.resume.is_some() => return None,
+        Some(Ok(Lookup::Disk(probe))) => Some(probe),
+        _ => None,
+    };
+    let job = move || match probe.map(|probe| probe()) {
+        Some(Ok(slice)) if slice.resume.is_some() => None,
+        _ => Some(read()),
+    };
+    tasks::job(Lane::Read, job).await
 }
 
 /// The memory for the results of all searches. A tiny buffer of changes does not lower it further.
@@ -66,28 +76,16 @@ pub(super) fn result_bytes(cx: &Context) -> usize {
         .clamp(2 << 20, super::results::MAX_BYTES)
 }
 
-/// Whether a range is too large for a small search. A fault is left to the search, which meets it
-/// too.
-async fn has_many_keys(range: &KeyRange) -> bool {
-    if range.single_key().is_some() {
-        return false;
-    }
-    let lookup = with(|cx| {
-        cx.replica.machine().scan(&SliceRange {
-            start: &range.start,
-            end: range.end.as_deref(),
-            limit: SMALL_KEYS,
-            max_bytes: usize::MAX,
-            keys_only: true,
-            reverse: false,
-            at: cx.replica.machine().last_seq(),
-            cached: 0,
-        })
-    });
-    let slice = match lookup {
-        Ok(Lookup::Ready(slice)) => Ok(slice),
-        Ok(Lookup::Disk(read)) => tasks::job(Lane::Read, read).await,
-        Err(fault) => Err(fault),
-    };
-    slice.is_ok_and(|slice| slice.resume.is_some())
+/// As many keys of a range as a small search may have.
+fn first_keys(cx: &Context, range: &KeyRange) -> Result<Lookup<Slice>, ReadFault> {
+    cx.replica.machine().scan(&SliceRange {
+        start: &range.start,
+        end: range.end.as_deref(),
+        limit: SMALL_KEYS,
+        max_bytes: usize::MAX,
+        keys_only: true,
+        reverse: false,
+        at: cx.replica.machine().last_seq(),
+        cached: 0,
+    })
 }
