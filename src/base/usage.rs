@@ -157,3 +157,54 @@ impl UsagePage {
         Some(Self { keys, next })
     }
 }
+
+/// Sizes of a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
+pub struct LogStats {
+    /// First index still there.
+    #[serde(default)]
+    pub first_index: u64,
+    /// Last index.
+    pub last_index: u64,
+    /// Segment files in use.
+    #[serde(default)]
+    pub segments: u64,
+    /// Zero-filled or recycled segment files ready for use.
+    #[serde(default)]
+    pub spare_segments: u64,
+    /// Bytes of records from the first index to the end.
+    pub live_bytes: u64,
+    /// Bytes submitted and not yet in a job.
+    #[serde(default)]
+    pub pending_bytes: u64,
+    /// Payload bytes of entries held in memory.
+    #[serde(default)]
+    pub memory_bytes: u64,
+    /// Groups synced since start-up.
+    #[serde(default)]
+    pub syncs: u64,
+}
+
+/// The progress and the results of a verification.
+#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
+pub struct ScrubReport {
+    /// Bytes read so far.
+    pub bytes: u64,
+    /// Bytes of all sstables, without the manifest and the log.
+    pub total_bytes: u64,
+    /// Sstables checked.
+    pub tables: u64,
+    /// Sstables that were replaced before their turn came.
+    #[serde(default)]
+    pub replaced: u64,
+    /// Manifests checked.
+    #[serde(default)]
+    pub manifests: u64,
+    /// Segments of the log checked.
+    pub segments: u64,
+    /// Files that are damaged, missing, or cannot be read.
+    pub damaged: u64,
+    /// The errors of the first of them, at most `MAX_SCRUB_FAULTS`, with file, offset, and the
+    /// expected and found data.
+    pub faults: Vec<String>,
+}

@@ -215,7 +215,7 @@ fn each(survey: &Survey, rule: impl Fn(u64, &Answer) -> Option<Finding>) -> Vec<
 /// The first damaged file that the node knows of, and how many there are.
 fn damaged(answer: &Answer) -> Option<(usize, &str)> {
     let sstables = answer.stats.engine.unreadable_tables.as_deref().unwrap_or_default();
-    let faults = answer.status.verify.as_ref().map_or(&[][..], |verify| &verify.faults);
+    let faults = answer.status.verify.as_ref().map_or(&[][..], |verify| &verify.report.faults);
     let first = sstables.first().map(|(_, error)| error).or(faults.first())?;
     Some((sstables.len().max(faults.len()), first))
 }
@@ -640,7 +640,7 @@ fn lag(survey: &Survey) -> Vec<Finding> {
                 "node {node} lags so far that it receives a snapshot instead of log entries"
             );
             let waiting = leader.status.snapshots.waiting.iter().find(|waiting| waiting.to == node);
-            let seen = waiting.map(|waiting| waiting.json()).map_or_else(
+            let seen = waiting.map(|waiting| serde_json::json!(waiting)).map_or_else(
                 || format!("it lacks {} entries", grouped(behind)),
                 |waiting| format!("it lacks {} entries; waiting: {waiting}", grouped(behind)),
             );

@@ -27,7 +27,7 @@ use crate::{
     AheadKey, Applied, ChangesRead, EngineError, EngineOptions, EngineStats, FileSnapshot,
     FrozenSize, Get, GetVersioned, HistorySample, InternalRows, JobOutcome, Pressure, ReadAhead,
     ReadExtent, Scan, ScanOptions, Scrub, SnapshotFiles, StallReason, TableVersions, Work,
-    WriteRoom,
+    WriteState,
 };
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::change::ChangesOf;
@@ -73,7 +73,7 @@ impl Engine {
     ///
     /// # Errors
     /// Those of [`Engine::open`] about what is in the directory.
-    pub fn open_to_look(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
+    pub fn open_read_only(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
         Ok(Self::new(recovery::open_read_only(env, options)?, Flush::FAILED))
     }
 
@@ -222,8 +222,8 @@ impl Engine {
 
     /// Whether the engine can accept more writes.
     #[must_use]
-    pub fn write_room(&self) -> WriteRoom {
-        if self.is_stalled_at(self.pressure()) { WriteRoom::Stalled } else { WriteRoom::Ok }
+    pub fn write_state(&self) -> WriteState {
+        if self.is_stalled_at(self.pressure()) { WriteState::Stalled } else { WriteState::Ok }
     }
 
     /// Whether writes must wait, at a [pressure](Engine::pressure) that the caller has measured.

@@ -67,7 +67,7 @@
 //!   in the active memtable. Sstables are ordered as [`manifest::version`] describes. So the first
 //!   version found is the newest.
 //! - A read at a sequence number returns exactly the versions at or before it, or `SnapshotTooOld`.
-//! - `apply` never refuses an entry; [`Engine::write_room`] tells the owner when to stop accepting
+//! - `apply` never refuses an entry; [`Engine::write_state`] tells the owner when to stop accepting
 //!   writes.
 
 #[doc(hidden)]
@@ -148,7 +148,7 @@ pub struct Applied {
 
 /// Whether the engine can accept more writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WriteRoom {
+pub enum WriteState {
     /// Yes.
     Ok,
     /// No: [`MAX_FROZEN_MEMTABLES`] memtables wait for their flush and the active one is full, or

@@ -17,6 +17,7 @@ use crate::db::LogMarker;
 use crate::manifest::edit::TableMeta;
 use crate::manifest::recovery;
 use crate::manifest::version::{Difference, Hold, check_properties};
+pub use beachdb_base::usage::ScrubReport;
 use beachdb_env::{Disk, OpenMode};
 use beachdb_sstable::Table;
 use beachdb_sstable::format::FILE_HEADER_BYTES;
@@ -34,28 +35,6 @@ const MAX_SCRUB_FAULTS: usize = 16;
 /// How often the manifest is read before an error in it is reported, because a concurrent write or
 /// replacement may be the cause.
 const READINGS: u32 = 3;
-
-/// The progress and the results of a verification.
-#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct ScrubReport {
-    /// Bytes read so far.
-    pub bytes: u64,
-    /// Bytes of all sstables, without the manifest and the log.
-    pub total_bytes: u64,
-    /// Sstables checked.
-    pub tables: u64,
-    /// Sstables that were replaced before their turn came.
-    pub replaced: u64,
-    /// Manifests checked.
-    pub manifests: u64,
-    /// Segments of the log checked.
-    pub segments: u64,
-    /// Files that are damaged, missing, or cannot be read.
-    pub damaged: u64,
-    /// The errors of the first of them, at most `MAX_SCRUB_FAULTS`, with file, offset, and the
-    /// expected and found data.
-    pub faults: Vec<String>,
-}
 
 /// A verification of an engine's files that proceeds in bounded steps.
 pub struct Scrub {

@@ -7,8 +7,8 @@ use crate::messages::{HashKvResponse, StatusResponse};
 use crate::range::{Read, after, check_kept};
 use crate::{Code, Output, Status, watch};
 use beachdb_base::{Nanos, NodeId, SequenceNumber, checksum};
+use beachdb_proto::Summary;
 use beachdb_proto::{AdminRequest, Response};
-use beachdb_proto::{Description, Subject};
 use bytes::Bytes;
 
 /// Defragment leaves at least this much of its timeout for the response.
@@ -17,14 +17,10 @@ const RESPONSE_NS: u64 = 1_000_000_000;
 const POLL_NS: u64 = 100_000_000;
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
-    let Description::Stats { table_bytes, spare_bytes, .. } = call.describe(Subject::Stats).await?
-    else {
-        return Err(unexpected());
-    };
     let is_learner = crate::members::is_learner(call).await?;
     let status = call.summary().await?;
 
-    let db_size = (table_bytes + status.memtable_bytes) as i64;
+    let db_size = (status.table_bytes + status.memtable_bytes) as i64;
     let mut errors = crate::alarm::errors(&status);
     errors.extend(status.leader.is_none().then(|| Status::NO_LEADER.message.into_owned()));
     errors.extend(call.shared().barrier.map(crate::health::in_state));
@@ -45,7 +41,7 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
     if let Some(storage_version) = version.of_storage() {
         response.storage_version = storage_version;
         response.db_size_quota =
-            spare_bytes.map_or(0, |spare| db_size.saturating_add_unsigned(spare));
+            status.spare_bytes.map_or(0, |spare| db_size.saturating_add_unsigned(spare));
         // An empty message states that no downgrade is enabled.
         response.downgrade_info = Some(Empty {});
     }
@@ -67,9 +63,9 @@ pub(crate) async fn defragment(call: &Call, _: Empty) -> Result<HeaderResponse, 
 
     // The compaction has begun, so a node that is too busy to describe it is asked again.
     while call.now() < until {
-        match call.as_server().describe(Subject::Stats).await {
-            Ok(Description::Stats { is_compacting: false, .. }) => break,
-            Ok(Description::Stats { is_stuck: true, .. }) => {
+        match call.as_server().summary().await {
+            Ok(Summary { is_compacting: false, .. }) => break,
+            Ok(Summary { is_stuck: true, .. }) => {
                 let message = "the compaction has failed, or waits for disk space; see the log";
                 return Err(Status::own(Code::FailedPrecondition, message));
             }

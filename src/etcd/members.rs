@@ -16,13 +16,13 @@ use crate::messages::{
     MemberRequest,
 };
 use crate::{Code, NodeView, Status};
-use beachdb_base::MemberRole;
 use beachdb_base::access::AccessEntry;
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::address::Address;
 use beachdb_base::limits::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 use beachdb_base::{NodeId, ReplicaId, SequenceNumber};
-use beachdb_proto::{Description, MemberList, RosterLine, Subject};
+use beachdb_proto::documents::RosterEntry;
+use beachdb_proto::{Description, Subject};
 
 /// How long a call waits for the leader to make its change. etcdctl gives up after 5 s.
 const PATIENCE_NS: u64 = 2_500_000_000;
@@ -70,50 +70,47 @@ impl Entry {
 
 impl List {
     async fn read(call: &Call) -> Result<Self, Status> {
-        let Description::Members(MemberList { members, roster, is_committed }) =
-            call.describe(Subject::Members).await?
-        else {
+        let Description::Members(list) = call.describe(Subject::Members).await? else {
             return Err(unexpected());
         };
 
-        // The roster still plans a new member until its addition is applied.
         let mut entries = Vec::new();
-        for RosterLine { node, planned_at, will_vote, .. } in &roster {
-            let Some(address) = planned_at else { continue };
-            if members.iter().all(|member| member.peer_address != *address) {
-                entries.push(Entry {
-                    replica: ReplicaId { node: *node, incarnation: 0 },
-                    // An empty name marks a member that has not started.
-                    name: String::new(),
-                    peer_address: address.clone(),
-                    client_address: String::new(),
-                    is_voter: false,
-                    will_vote: *will_vote,
-                });
-            }
+        for planned in list.planned() {
+            entries.push(Entry {
+                replica: ReplicaId { node: NodeId(planned.node), incarnation: 0 },
+                // An empty name marks a member that has not started.
+                name: String::new(),
+                peer_address: planned.planned_at.clone(),
+                client_address: String::new(),
+                is_voter: false,
+                will_vote: planned.will_vote(),
+            });
         }
 
-        for beachdb_base::Member { replica, role, peer_address, client_address } in members {
-            let line = roster.iter().find(|line| {
-                line.node == replica.node || line.planned_at.as_ref() == Some(&peer_address)
+        for member in &list.members {
+            // The roster still plans a new member until its addition is applied.
+            let line = list.roster.iter().find(|line| {
+                line.node == member.node
+                    || !line.planned_at.is_empty() && line.planned_at == member.peer_address
             });
+            let node = NodeId(member.node);
             let name = match line {
                 Some(line) if !line.name.is_empty() => line.name.clone(),
-                _ => default_name(replica.node, &peer_address),
+                _ => default_name(node, &member.peer_address),
             };
-            let is_voter = role == MemberRole::Voter;
-            let will_vote = line.is_some_and(|line| line.will_vote);
+            let incarnation =
+                u64::from_str_radix(&member.incarnation, 16).map_err(|_| unexpected())?;
             entries.push(Entry {
-                replica,
+                replica: ReplicaId { node, incarnation },
                 name,
-                peer_address,
-                client_address,
-                is_voter,
-                will_vote,
+                peer_address: member.peer_address.clone(),
+                client_address: member.client_address.clone(),
+                is_voter: member.is_voter(),
+                will_vote: line.is_some_and(RosterEntry::will_vote),
             });
         }
         entries.sort_by_key(|entry| (entry.replica.node, entry.is_planned()));
-        Ok(Self { entries, is_committed })
+        Ok(Self { entries, is_committed: list.committed })
     }
 
     /// The list after all acknowledged changes.

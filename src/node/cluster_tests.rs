@@ -13,6 +13,7 @@ mod lease_reads;
 mod lease_time;
 mod leases;
 mod log_retention;
+mod member_space;
 mod new_rules;
 mod pressure;
 mod ranges;
@@ -23,7 +24,6 @@ mod renewals;
 mod renumber;
 mod restarts;
 mod roles;
-mod rooms;
 mod roster;
 mod sessions;
 mod space;
@@ -137,7 +137,7 @@ fn a_write_of_a_deposed_leader_is_answered_by_what_is_applied_at_its_index() {
     assert_eq!(cluster.get(old, "lost"), None);
     assert_eq!(cluster.get(old, "kept").as_deref(), Some("1"));
     for node in 1..=3 {
-        assert_eq!(cluster.node(node).status(Nanos(0)).queue.requests, 0);
+        assert_eq!(cluster.node(node).status(Nanos(0)).queue.unwrap().requests, 0);
     }
 }
 
@@ -169,7 +169,11 @@ fn a_write_that_nobody_decides_is_unknown_at_its_deadline() {
     let answer = error(cluster.reply(old, put));
     assert_eq!((answer.code, answer.effect), (ErrorCode::DeadlineExceeded, Outcome::Unknown));
     assert_ne!(cluster.node(old).role(), Role::Leader, "check-quorum");
-    assert_eq!(cluster.node(old).status(Nanos(0)).queue.requests, 0, "it holds no place any more");
+    assert_eq!(
+        cluster.node(old).status(Nanos(0)).queue.unwrap().requests,
+        0,
+        "it holds no place any more"
+    );
     let read = cluster.send_get(old, "a");
     cluster.pass(2_000);
     assert_eq!(error(cluster.reply(old, read)).code, ErrorCode::NotLeader);
@@ -834,7 +838,7 @@ fn a_follower_out_of_room_stops_taking_entries_at_its_limit_and_goes_on_when_the
     }
     let status = cluster.node(slow).status(Nanos(0));
     assert!(status.peers.dropped_no_room > 0, "{:?}", status.peers);
-    assert!(status.log.live_bytes < 1 << 20, "{:?}", status.log);
+    assert!(status.log.unwrap().live_bytes < 1 << 20, "{:?}", status.log);
     assert_eq!(cluster.leaders(), [leader], "heartbeats pass");
     cluster.hold(slow, beachdb_env::Lane::Flush, false);
     cluster.pass(5_000);

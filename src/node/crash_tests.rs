@@ -280,12 +280,12 @@ fn a_crash_at_every_operation_of_a_script_loses_nothing_acknowledged() {
         let mut client = Client::up(1);
         script(&mut client);
         let stats = client.driver().node.stats(Nanos(0));
+        assert!(stats.engine.stats.flushes >= 1, "the script must flush: {:?}", stats.engine);
         assert!(
-            stats.engine["flushes"].as_u64() >= Some(1),
-            "the script must flush: {}",
-            stats.engine
+            stats.log.unwrap().segments >= 2,
+            "the script must change segments: {:?}",
+            stats.log
         );
-        assert!(stats.log.segments >= 2, "the script must change segments: {:?}", stats.log);
         client.check();
         client.disk().op_count()
     };
@@ -480,7 +480,7 @@ fn a_read_error_concerns_its_request_only_and_is_in_status_until_a_check_finds_n
         client.random_write(4_000);
         client.settle();
     }
-    assert!(client.driver().node.stats(Nanos(0)).engine["tables"].as_u64() >= Some(1));
+    assert!(client.driver().node.stats(Nanos(0)).engine.stats.tables >= 1);
     let on = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
     client.disk().fail(FailPoint { on, error: FailKind::Eio, forever: true });
     let scan = ScanRequest::new(ScanRange::Range { start: b"", end: b"" });
@@ -642,9 +642,13 @@ fn a_large_log_forces_a_flush_and_its_segments_are_released() {
     }
     client.settle();
     let stats = client.driver().node.stats(Nanos(0));
-    assert!(stats.engine["flushes"].as_u64() >= Some(2), "{}", stats.engine);
-    assert!(stats.engine["flushes"].as_u64() <= Some(40), "{}", stats.engine);
-    assert!(stats.log.first_index > beachdb_base::limits::LOG_TAIL_ENTRIES, "{:?}", stats.log);
+    assert!(stats.engine.stats.flushes >= 2, "{:?}", stats.engine);
+    assert!(stats.engine.stats.flushes <= 40, "{:?}", stats.engine);
+    assert!(
+        stats.log.unwrap().first_index > beachdb_base::limits::LOG_TAIL_ENTRIES,
+        "{:?}",
+        stats.log
+    );
     client.check();
     client.crash(CrashKind::PowerLoss);
 }
@@ -658,7 +662,7 @@ fn starts_do_not_pile_up_log_segments() {
         let config = NodeConfig { log_tail_entries: 10, ..client.cluster.config(1).clone() };
         client.cluster.host_mut(1).start(config).unwrap();
         client.settle();
-        let log = client.driver().node.stats(Nanos(0)).log;
+        let log = client.driver().node.stats(Nanos(0)).log.unwrap();
         assert!(log.segments <= 10 + SEGMENTS_AT_OPEN as u64, "start {start}: {log:?}");
         client.cluster.crash(1, CrashKind::Process);
     }
@@ -684,9 +688,12 @@ fn pitfall_46_a_replay_larger_than_memory_waits_for_flushes_and_shows_its_progre
     client.cluster.start(1).unwrap();
     client.driver().pass(100);
     let status = client.driver().node.status(Nanos(0));
-    assert!(!status.ready && status.applied > 0 && status.applied < status.commit, "{status:?}");
+    assert!(
+        !status.ready && status.applied > Some(0) && status.applied < status.commit,
+        "{status:?}"
+    );
     assert!(status.not_ready_reason.unwrap().contains("replaying the log"));
-    assert!(status.memory.memtable_bytes < 7 << 20, "{:?}", status.memory);
+    assert!(status.memory.unwrap().memtable_bytes < 7 << 20, "{:?}", status.memory);
     client.cluster.hold(1, Lane::Flush, false);
     client.settle();
     assert!(client.driver().node.is_ready());
@@ -725,7 +732,7 @@ fn a_paged_scan_sees_one_snapshot_through_writes_and_flushes() {
             None => break,
         }
     }
-    assert!(client.driver().node.stats(Nanos(0)).engine["flushes"].as_u64() >= Some(1));
+    assert!(client.driver().node.stats(Nanos(0)).engine.stats.flushes >= 1);
     assert_eq!(seen.len(), 40);
     assert!(seen.iter().all(|entry| entry.value == "before"), "{seen:?}");
 }
@@ -872,7 +879,7 @@ fn engine_and_log_of_different_moments_are_refused() {
         client.random_write(4_000);
         client.settle();
     }
-    assert!(client.driver().node.stats(Nanos(0)).engine["flushes"].as_u64() >= Some(1));
+    assert!(client.driver().node.stats(Nanos(0)).engine.stats.flushes >= 1);
     client.cluster.host_mut(1).stop();
     for path in files(&client, "data/raft") {
         client.disk().remove(&path).unwrap();

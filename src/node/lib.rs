@@ -61,12 +61,11 @@ mod cluster;
 mod config;
 mod directory;
 mod events;
-mod figures;
 mod identity;
 mod last_syncs;
 mod replica;
 mod requests;
-mod status;
+mod tally;
 pub mod testing;
 mod types;
 
@@ -94,18 +93,16 @@ mod tests;
 mod trace_tests;
 
 pub use beachdb_proto::documents::{
-    GrantStatus, LinkStatus, LogSync, MemberStatus, MembersStatus, MemoryStatus, PermissionStatus,
-    ProgressStatus, ReplicasStatus, RivalStatus, RoleStatus, TransferStatus, UserStatus,
-    UsersStatus, WaitingStatus,
+    CertificateExpiry, ConditionStats, GrantStatus, LinkStatus, LogSync, MemberStatus,
+    MembersStatus, MemoryStatus, PermissionStatus, ProgressStatus, ReadStats, ReplicasStatus,
+    RivalStatus, RoleStatus, Status, TransferStatus, UserStatus, UsersStatus, WaitingStatus,
 };
 pub use beachdb_store::apply::EntryOutcome;
 pub use beachdb_store::apply::Replicated;
 pub use beachdb_store::features::FEATURE_LEASES;
 pub use beachdb_store::kv::{Lookup, Machine, ReadFault, Slice, SliceRange};
-pub use beachdb_store::lease::LeaseStats;
-pub use beachdb_store::session::{RowError, SessionStats};
+pub use beachdb_store::session::RowError;
 pub use beachdb_store::user::Logins;
-pub use cluster::maintenance::{CheckpointStatus, VerifyStatus};
 pub use config::{Bootstrap, NodeConfig, Tuning};
 pub use directory::backup::BackupFile;
 pub use directory::import::import_members;
@@ -118,26 +115,18 @@ pub use directory::rejoin::{RejoinError, Rejoined, Stated, rejoin};
 pub use directory::restore::{RestoreError, RestoreOptions, RestorePlan, Restored, restore};
 pub use directory::seed::Seed;
 pub use directory::verify::{DirKind, VerifyError, verify_dir};
-pub use events::Node;
-pub use figures::{Figures, Outcomes, Recent, Tally};
+pub use events::{EngineReport, Node};
 pub use identity::stored_identity;
 pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, is_cluster_id};
 pub use identity::{ETCD_BLOCKER, has_data_besides};
-pub use replica::apply::ReplayStatus;
-pub use replica::apply::history_cuts::{CutReason, CutStatus};
-pub use replica::apply::prefetch::ConditionStats;
 pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::lifecycle::NodeState;
 pub use replica::neighbors::{Neighbors, RegionVersion};
-pub use replica::raft::outbox::PeerCounters;
-pub use replica::snapshots::receive::SnapshotReceiveCounters;
-pub use replica::snapshots::send::SnapshotSendCounters;
 pub use replica::{handshake, lineage};
+pub use requests::admission::BusyReason;
 pub use requests::admission::service_rate::ServiceRate;
-pub use requests::admission::{BusyCounts, QueueStatus, RequestCounters};
-pub use status::{
-    CertificateExpiry, ReadStats, ReceiveStatus, SnapshotStatus, StageDetail, Stats, Status,
-};
+pub use tally::Outcomes;
+pub(crate) use tally::Tally;
 pub(crate) use types::BASELINE_FEATURES;
 pub use types::{Action, Event, FEATURES, FatalError, Observed, Origin, PeerFacts};
 pub use types::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};

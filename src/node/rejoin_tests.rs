@@ -56,7 +56,7 @@ pub(super) fn used() -> SimDisk {
         host.driver().request(origin, write_request(&batch), 10_000);
         host.driver().settle();
     }
-    assert!(host.driver().node.stats(Nanos(0)).engine["flushes"].as_u64() >= Some(1));
+    assert!(host.driver().node.stats(Nanos(0)).engine.stats.flushes >= 1);
     host.driver().event(Event::Drain);
     host.driver().settle();
     assert!(host.driver().drained);

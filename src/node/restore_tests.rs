@@ -334,7 +334,7 @@ fn one_checkpoint_at_a_time_and_never_over_anything() {
     let (code, text) = error_text(checkpoint(&mut host, "one"));
     assert!(code == ErrorCode::BadRequest && text.contains("exists already"), "{text}");
     let status = host.driver().node.status(Nanos(0)).checkpoint.unwrap();
-    assert_eq!((status.state, status.dir.as_str()), ("failed", "data/one"));
+    assert_eq!((status.state.as_str(), status.dir.as_str()), ("failed", "data/one"));
     host.stop();
     // A checkpoint inside the data directory is in nobody's way.
     open(&disk).unwrap();
@@ -390,7 +390,7 @@ fn a_checkpoint_that_hangs_keeps_no_other_work_waiting() {
     assert!(matches!(host.driver().take_reply(origin), Some(Response::Written { .. })));
 }
 
-fn verify(host: &mut Host, rate: u64) -> VerifyStatus {
+fn verify(host: &mut Host, rate: u64) -> beachdb_proto::documents::Verify {
     let response = ask(host, Request::Admin(AdminRequest::Verify { rate }));
     assert!(matches!(response, Response::Written { .. }), "{response:?}");
     host.driver().node.status(Nanos(0)).verify.unwrap()

@@ -119,7 +119,11 @@ fn a_put_is_answered_after_its_sync_with_its_sequence_numbers() {
     };
     assert_eq!(cluster.reply(1, first), Some(written(2, 2, 3)));
     assert_eq!(cluster.reply(1, second), Some(written(3, 4, 4)));
-    assert_eq!(cluster.node(1).status(Nanos(0)).log.syncs, 3, "hard state, no-op, one group");
+    assert_eq!(
+        cluster.node(1).status(Nanos(0)).log.unwrap().syncs,
+        3,
+        "hard state, no-op, one group"
+    );
 }
 
 /// Guarantee: R2
@@ -198,8 +202,8 @@ fn a_deadline_that_passed_before_propose_is_not_applied() {
     assert_eq!((refused.code, refused.effect), (ErrorCode::DeadlineExceeded, Outcome::None));
     assert!(is_written(cluster.reply(1, alive)));
     assert_eq!(cluster.get_now(1, "a"), None);
-    assert_eq!(cluster.node(1).status(Nanos(0)).queue.requests, 0);
-    let counted = cluster.node(1).stats(Nanos(0)).requests;
+    assert_eq!(cluster.node(1).status(Nanos(0)).queue.unwrap().requests, 0);
+    let counted = cluster.node(1).stats(Nanos(0)).requests.unwrap();
     let expired =
         [counted.expired_at_admission, counted.expired_in_queue, counted.expired_after_propose];
     assert_eq!(expired, [1, 2, 0]);
@@ -217,7 +221,7 @@ fn a_deadline_that_passes_after_propose_is_unknown_and_the_write_is_applied_all_
     cluster.hold(1, Lane::Log, false);
     cluster.driver(1).settle();
     assert_eq!(cluster.get_now(1, "a").as_deref(), Some("1"));
-    assert_eq!(cluster.node(1).stats(Nanos(0)).requests.expired_after_propose, 1);
+    assert_eq!(cluster.node(1).stats(Nanos(0)).requests.unwrap().expired_after_propose, 1);
 }
 
 #[test]
@@ -326,7 +330,7 @@ fn a_drain_before_the_election_is_over_closes_the_log_and_writes_nothing_more() 
     cluster.driver(1).event(Event::Drain);
     cluster.driver(1).settle();
     assert!(cluster.driver(1).drained);
-    assert_eq!(cluster.node(1).status(Nanos(0)).log.last_index, 0);
+    assert_eq!(cluster.node(1).status(Nanos(0)).log.unwrap().last_index, 0);
 }
 
 /// Guarantee: W8
@@ -355,7 +359,7 @@ fn a_closed_connections_writes_are_applied_and_its_reads_dropped() {
     cluster.driver(1).event(Event::ConnectionClosed { conn: CONN });
     cluster.driver(1).settle();
     assert_eq!((cluster.reply(1, put), cluster.reply(1, read)), (None, None));
-    let queue = cluster.node(1).status(Nanos(0)).queue;
+    let queue = cluster.node(1).status(Nanos(0)).queue.unwrap();
     assert_eq!((queue.requests, queue.bytes), (0, 0));
     assert_eq!(cluster.get_now(1, "a").as_deref(), Some("1"));
 }
@@ -378,7 +382,7 @@ fn reads_that_need_the_disk_are_parked_and_answered_by_their_job() {
     );
     cluster.driver(1).settle();
     assert!(matches!(cluster.reply(1, read), Some(Response::Value { value, .. }) if value == "1"));
-    assert_eq!(cluster.node(1).status(Nanos(0)).queue.requests, 0);
+    assert_eq!(cluster.node(1).status(Nanos(0)).queue.unwrap().requests, 0);
     assert_eq!(cluster.scan_now(1, ScanRequest::new(ALL)).entries.len(), 1);
 }
 
@@ -750,7 +754,7 @@ fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {
     cluster.driver(1).turn();
     assert_eq!(read_stats(&cluster).on_disk as usize, MAX_SUBMITTED_READS - 1);
     cluster.driver(1).settle();
-    assert_eq!(cluster.node(1).status(Nanos(0)).queue.requests, 0);
+    assert_eq!(cluster.node(1).status(Nanos(0)).queue.unwrap().requests, 0);
 }
 
 #[test]

@@ -83,9 +83,9 @@ pub fn absent(number: u64, state: &str) -> Value {
 /// A running node, without its links and requests.
 #[must_use]
 pub fn node(node: &Node, now: Nanos) -> Value {
-    let figures = node.figures(now);
+    let (status, engine) = (node.status(now), node.engine_stats());
     let member = node.raft().membership().member(node.replica().node);
-    let engine = figures.engine.map(|engine| {
+    let engine = {
         let levels = engine.levels.iter().map(|level| [level.tables, level.bytes]);
         let is_merge = |work: &&Work| work.inputs > 1 && !work.moved && !work.dropped;
         json!({
@@ -107,25 +107,25 @@ pub fn node(node: &Node, now: Nanos) -> Value {
                 "misses": engine.cache.misses,
             },
         })
-    });
+    };
     json!({
         "node": node.replica().node.0,
         "state": "up",
         "lifecycle": node.state().name(),
         "raft": {
-            "role": figures.raft.role.name(),
+            "role": status.role,
             "member": member.map(|member| member.role.name()),
-            "term": figures.raft.term.0,
+            "term": status.term,
             "leader": node.raft().leader().map(|leader| leader.node.0),
-            "commit": figures.raft.commit.0,
-            "applied": figures.applied.0,
+            "commit": status.commit,
+            "applied": status.applied,
             "first": node.log().first_index().0,
             "last": node.log().last().0.0,
             "terms": terms(node.log()),
-            "gets_snapshot": figures.snapshots.receiving.is_some() || figures.snapshots.installing,
+            "gets_snapshot": status.snapshots.receiving.is_some() || status.snapshots.installing,
         },
-        "disk_free_bytes": figures.disk_free_bytes,
-        "leases": figures.leases,
+        "disk_free_bytes": status.disk_free_bytes,
+        "leases": node.lease_count(),
         "engine": engine,
     })
 }

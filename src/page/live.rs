@@ -8,6 +8,7 @@ use beachdb_base::Nanos;
 use beachdb_doctor::rules::diagnose;
 use beachdb_doctor::survey::{self, Answer, Survey};
 use beachdb_node::Node;
+use beachdb_proto::documents::Settings;
 use beachdb_proto::documents::{Document, MemberStatus, MembersStatus, Stats, Status};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -41,7 +42,7 @@ type ReadReport = Report<Document<Status>, Document<Stats>, Document<MembersStat
 pub fn report(node: &Node, now: Nanos, records: Records<'_>) -> Vec<u8> {
     let mut status = node.status(now);
     // The other settings would appear in findings, and the HTTP port shows no settings.
-    status.settings = json!({"join": status.settings["join"]});
+    status.settings = status.settings.map(|all| Settings { join: all.join, ..Settings::default() });
     let mut stats = node.stats(now);
     stats.events.clear();
 

@@ -1,9 +1,9 @@
 //! [`Description`]: what etcd's API needs to know about a node and its cluster.
 
 use crate::Request;
+use crate::documents::MembersStatus;
 use beachdb_base::access::Rights;
 use beachdb_base::region::KeyRange;
-use beachdb_base::{Member, NodeId};
 
 /// The subject of a description, or of a JSON document.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,21 +28,13 @@ impl Subject {
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum Description {
+    /// For STATUS and STATS.
     Status(Summary),
-    Stats {
-        table_bytes: u64,
-        /// The free disk space beyond the reserve, if it was measured.
-        spare_bytes: Option<u64>,
-        /// A requested compaction has not ended.
-        is_compacting: bool,
-        /// A flush or a compaction has failed, or lacks disk space.
-        is_stuck: bool,
-    },
-    Members(MemberList),
+    Members(MembersStatus),
     Users(UserList),
 }
 
-/// A part of STATUS, whose specification defines the fields.
+/// The parts of STATUS and STATS that cost little to collect.
 #[derive(PartialEq, Eq, Debug)]
 pub struct Summary {
     pub leader: Option<u64>,
@@ -53,26 +45,13 @@ pub struct Summary {
     pub read_only: Option<String>,
     pub read_fault: Option<String>,
     pub alarms: Vec<u64>,
-}
-
-#[derive(PartialEq, Eq, Debug)]
-pub struct MemberList {
-    /// With their latest addresses.
-    pub members: Vec<Member>,
-    /// The roster lags behind a change of members until that change is applied.
-    pub roster: Vec<RosterLine>,
-    pub is_committed: bool,
-}
-
-#[derive(PartialEq, Eq, Debug)]
-pub struct RosterLine {
-    pub node: NodeId,
-    /// Empty if it has none.
-    pub name: String,
-    /// Where a planned member will listen.
-    pub planned_at: Option<String>,
-    /// It was added as a voter, and the leader promotes it when it has caught up.
-    pub will_vote: bool,
+    pub table_bytes: u64,
+    /// The free disk space beyond the reserve, if it was measured.
+    pub spare_bytes: Option<u64>,
+    /// A requested compaction has not ended.
+    pub is_compacting: bool,
+    /// A flush or a compaction has failed, or lacks disk space.
+    pub is_stuck: bool,
 }
 
 #[derive(PartialEq, Eq, Debug)]

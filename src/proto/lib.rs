@@ -102,9 +102,7 @@ mod watch;
 pub use auth::AuthRequest;
 pub use body::BodyError;
 pub use command::{Command, History, Operation, TxnCommand, WatchCommand};
-pub use description::{
-    Description, ListedUser, MemberList, RosterLine, Subject, Summary, UserList,
-};
+pub use description::{Description, ListedUser, Subject, Summary, UserList};
 pub use error::{ConditionFailed, Effect, ErrorCode, ErrorReply};
 pub use frame::{Decoded, FrameError, FrameHeader};
 pub use identity::{ClusterIdentity, DescentMark};
@@ -113,7 +111,7 @@ pub use lease::{LeaseIds, LeaseInfo, LeaseReply, LeaseRequest};
 pub use monitor::MonitorRequest;
 pub use multi_get::{KeyList, MultiGetReply, MultiGetRequest};
 pub use peer::notice::Notice;
-pub use peer::pulse::{Digest, Mark, Pulse, Room, Strain};
+pub use peer::pulse::{Digest, FreeSpace, Mark, Pulse, Strain};
 pub use peer::survey::{Asker, Founding, Survey, SurveyReply};
 pub use regions::{RegionRequest, RegionsReply};
 pub use reply::{Cause, KNOWN_LEADER, Refusal, Reply, found_bytes, named_leader};

@@ -2,6 +2,7 @@
 //! their in-memory twin. The real one is [`raft_log`](beachdb_raft_log), over segments on the disk.
 
 use super::{Entry, HardState, IoId, Persist};
+pub use beachdb_base::usage::LogStats;
 use beachdb_base::{ClusterUid, LogIndex, Membership, MembershipHistory, Nanos, Term};
 use beachdb_env::{Completion, JobId, Jobs, Lane};
 use std::collections::VecDeque;
@@ -172,27 +173,6 @@ pub struct DurableGroup {
     pub started_at: Nanos,
     /// When its sync returned.
     pub finished_at: Nanos,
-}
-
-/// Sizes of a log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct LogStats {
-    /// First index still there.
-    pub first_index: u64,
-    /// Last index.
-    pub last_index: u64,
-    /// Segment files in use.
-    pub segments: u64,
-    /// Zero-filled or recycled segment files ready for use.
-    pub spare_segments: u64,
-    /// Bytes of records from the first index to the end.
-    pub live_bytes: u64,
-    /// Bytes submitted and not yet in a job.
-    pub pending_bytes: u64,
-    /// Payload bytes of entries held in memory.
-    pub memory_bytes: u64,
-    /// Groups synced since start-up.
-    pub syncs: u64,
 }
 
 /// The shortest non-empty prefix of `entries` whose payloads reach `max_bytes`, or all of them; see

@@ -45,8 +45,8 @@ use crate::history::timeline::{CHUNK_ROWS, MARK_ROWS, SINCE_ROW, Timeline};
 use crate::kv::Machine;
 use crate::lease::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
 use crate::session::{
-    RowError, SESSION_ROWS, SessionOutcome, SessionRefusal, SessionStats, SessionWrite, Sessions,
-    StoredOutcome, Verdict,
+    RowError, SESSION_ROWS, SessionOutcome, SessionRefusal, SessionWrite, Sessions, StoredOutcome,
+    Verdict,
 };
 use crate::txn::{Decision, TxnVerdict};
 use crate::user::roles::ROLE_ROWS;
@@ -63,6 +63,7 @@ use beachdb_base::{
 };
 use beachdb_engine::Applied;
 use beachdb_proto as proto;
+use beachdb_proto::documents::SessionStats;
 use beachdb_proto::{
     ConditionFailed, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Registered, Response,
 };

@@ -33,6 +33,7 @@ use beachdb_base::lease::{ID_BASES, LeaseChange, link_name};
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_LEASES};
 use beachdb_base::{InternalOp, LeaseId, LogIndex, SequenceNumber};
 use beachdb_proto::ErrorCode;
+use beachdb_proto::documents::LeaseStats;
 use byteorder::{BigEndian, ByteOrder};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,17 +105,6 @@ pub enum LeaseRefusal {
     /// The user may not write all of its keys.
     #[error("lease {0} has keys that the user may not write")]
     ForeignKeys(LeaseId),
-}
-
-/// Counts, for STATS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct LeaseStats {
-    /// Leases that have not ended.
-    pub live: u64,
-    /// The limit on them.
-    pub max: u64,
-    /// The lease clock in the last applied entry.
-    pub clock_ms: u64,
 }
 
 /// All leases that have not ended, and the lease clock.

@@ -50,6 +50,7 @@ use beachdb_base::conditions::FailedCondition;
 use beachdb_base::limits::{MAX_BATCH_CONDITIONS, MAX_SESSION_WINDOW, MAX_SESSIONS};
 use beachdb_base::txn::{TxnRefusal, TxnSummary};
 use beachdb_base::{InternalOp, LogIndex, RegionId, SequenceNumber};
+use beachdb_proto::documents::SessionStats;
 use byteorder::BigEndian;
 use byteorder::ByteOrder;
 use bytes::Bytes;
@@ -173,17 +174,6 @@ impl RowError {
     pub fn new(key: &[u8], problem: impl Into<String>) -> Self {
         Self { key: key.escape_ascii().to_string(), problem: problem.into() }
     }
-}
-
-/// Counts, for STATS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct SessionStats {
-    /// Sessions registered and not evicted.
-    pub open: u64,
-    /// The limit on sessions. One more evicts the least recently used session.
-    pub max: u64,
-    /// Outcomes kept for retries.
-    pub outcomes: u64,
 }
 
 /// The outcome of one write, kept until the client acknowledges the reply.

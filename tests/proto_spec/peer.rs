@@ -94,7 +94,7 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
     };
     let snapshot_reply =
         |outcome| raft(Body::SnapshotReply(SnapshotReply { session: 6, transfer: 2, outcome }));
-    let no_room = SnapshotOutcome::Refused { reason: "12 MiB needed, 3 MiB free".into() };
+    let shortage = SnapshotOutcome::Refused { reason: "12 MiB needed, 3 MiB free".into() };
     let answered = Body::ReadIndexReply { read: ReadId(9), index: Some(LogIndex(43)) };
     let (run, number) = (0x7c15_9e37_79b9_7f4a, 12);
     let propose = |batches| {
@@ -144,7 +144,7 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
             "peer-snapshot-reply-installed",
             snapshot_reply(SnapshotOutcome::Installed { index: LogIndex(40) }),
         ),
-        ("peer-snapshot-reply-refused", snapshot_reply(no_room)),
+        ("peer-snapshot-reply-refused", snapshot_reply(shortage)),
         ("peer-transfer-now", raft(Body::TransferNow)),
         ("peer-propose", propose(vec![put_batch().into_bytes().into()])),
         ("peer-propose-question", propose(vec![])),

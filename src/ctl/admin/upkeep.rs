@@ -8,8 +8,9 @@ use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::RegionId;
 use beachdb_base::region::KeyRange;
+use beachdb_base::usage::ScrubReport;
 use beachdb_client::{AdminRequest, Client};
-use beachdb_proto::documents::{self, Document, Status};
+use beachdb_proto::documents::{Document, Status};
 use beachdb_terminal::text::or_dash;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -172,9 +173,9 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
                 "node {node} was restarted, and may not have completed the work"
             )));
         };
-        let documents::Verify { bytes, total_bytes: total, tables, segments, damaged, .. } =
-            **verify;
-        let mut answer = verify.json().clone();
+        let ScrubReport { bytes, total_bytes: total, tables, segments, damaged, .. } =
+            verify.report;
+        let mut answer = serde_json::json!(verify);
         answer["node"] = status.node.into();
         add_number(&mut answer, &status);
         if args.no_wait {
@@ -197,7 +198,7 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
 
             return Err(Failure::Failed(format!(
                 "node {node}: {damaged} files are damaged or unreadable: {}",
-                verify.faults.join("; ")
+                verify.report.faults.join("; ")
             )));
         }
         if printed_at.elapsed() >= PROGRESS_INTERVAL {

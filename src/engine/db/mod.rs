@@ -99,7 +99,7 @@ pub use read_only::{ReadOnlyDb, ReadOnlyIter};
 use super::ScrubReport;
 use super::{
     Applied, CompactionOptions, Engine, EngineOptions, EngineStats, Pressure, StallReason,
-    WriteRoom,
+    WriteState,
 };
 use crate::transfer::checkpoint::{self, Checkpoint};
 use beachdb_base::SequenceNumber;
@@ -740,16 +740,16 @@ impl Inner {
     }
 
     fn is_stalled(&self) -> bool {
-        self.engine().write_room() == WriteRoom::Stalled
+        self.engine().write_state() == WriteState::Stalled
     }
 
     /// Why a writer [is blocked](Self::pressure).
     fn stall_reason(&self) -> StallReason {
         let engine = self.engine();
-        match engine.write_room() {
-            WriteRoom::Ok => StallReason::Space,
-            WriteRoom::Stalled if engine.memtables_are_full() => StallReason::Memtables,
-            WriteRoom::Stalled => engine.pressure().reason(),
+        match engine.write_state() {
+            WriteState::Ok => StallReason::Space,
+            WriteState::Stalled if engine.memtables_are_full() => StallReason::Memtables,
+            WriteState::Stalled => engine.pressure().reason(),
         }
     }
 }

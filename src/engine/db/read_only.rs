@@ -311,7 +311,7 @@ pub(super) fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<E
         max_open_tables: options.max_open_tables,
         ..EngineOptions::new(path.join(ENGINE_DIR))
     };
-    let mut engine = Engine::open_to_look(env, engine_options)?;
+    let mut engine = Engine::open_read_only(env, engine_options)?;
     LogMarker::read(&*env.disk, &path.join(ENGINE_DIR))?.check(&*env.disk)?;
     let dir = path.join(LOG_DIR);
     if !env.disk.exists(&dir)? {

@@ -504,7 +504,7 @@ fn writers_go_on_while_everything_is_compacted_that_was_asked_for() {
         rig.settle();
         rig.write(&[("key00000", Some("w")), ("key00999", Some("w"))]);
         rig.flush();
-        assert_eq!(rig.engine.write_room(), WriteRoom::Ok, "{:?}", rig.level_sstables());
+        assert_eq!(rig.engine.write_state(), WriteState::Ok, "{:?}", rig.level_sstables());
     }
     assert!(!rig.engine.is_compacting_range());
 }
@@ -675,7 +675,7 @@ fn a_directory_of_a_hundred_tables_in_level_0_takes_writes_at_once_and_is_worked
     rig.options.compaction = tiny();
     rig.reopen().unwrap();
     assert_eq!(rig.engine.stats().write_pressure, 0.0);
-    assert_eq!(rig.engine.write_room(), WriteRoom::Ok);
+    assert_eq!(rig.engine.write_state(), WriteState::Ok);
     assert!(rig.engine.start_compaction());
     let running = rig.engine.stats().compaction.unwrap();
     assert!(running.inputs <= 8, "{running:?}");

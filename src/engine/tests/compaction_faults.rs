@@ -318,7 +318,7 @@ fn writers_are_not_held_up_for_what_cannot_be_compacted_while_something_else_is(
     assert_eq!(rig.live().level(0).len(), 20);
     rig.engine.compact(b"", None);
     assert!(rig.engine.start_compaction(), "the other one is written anew");
-    assert_eq!(rig.engine.write_room(), WriteRoom::Ok);
+    assert_eq!(rig.engine.write_state(), WriteState::Ok);
 }
 
 #[test]

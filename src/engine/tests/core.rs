@@ -267,7 +267,7 @@ fn full_memtables_freeze_by_themselves_and_write_room_says_when_to_stop() {
     let mut rig = Rig::new(1);
     let value = "v".repeat(1_000);
     let mut i = 0;
-    while rig.engine.write_room() == WriteRoom::Ok {
+    while rig.engine.write_state() == WriteState::Ok {
         rig.write(&[(&format!("{i:08}"), Some(&value))]);
         i += 1;
         assert!(i < 10_000, "never stalls");
@@ -278,7 +278,7 @@ fn full_memtables_freeze_by_themselves_and_write_room_says_when_to_stop() {
         rig.engine.stats().frozen_bytes as usize >= MAX_FROZEN_MEMTABLES * options().memtable_bytes
     );
     rig.flush();
-    assert_eq!(rig.engine.write_room(), WriteRoom::Ok);
+    assert_eq!(rig.engine.write_state(), WriteState::Ok);
     while rig.engine.needs_flush() {
         rig.flush();
     }

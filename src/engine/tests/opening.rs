@@ -144,7 +144,7 @@ fn without_a_manifest_nothing_else_opens_and_for_no_other_reason() {
 fn who_opens_it_to_look_changes_nothing_whatever_is_applied() {
     let rig = flushed();
     let changes = rig.sim.disk.op_count();
-    let mut looked_at = Engine::open_to_look(&rig.env, rig.options.clone()).unwrap();
+    let mut looked_at = Engine::open_read_only(&rig.env, rig.options.clone()).unwrap();
     assert!(looked_at.read_only_reason().is_some());
     let mut batch = WriteBatch::new();
     batch.put(b"b", b"2").unwrap();

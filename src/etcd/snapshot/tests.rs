@@ -9,8 +9,9 @@ use crate::{CallId, Calls, Code, Codec, NodeView, Output, Status};
 use beachdb_base::change::Changes;
 use beachdb_base::txn::{Entry, OpResult, TxnResult};
 use beachdb_base::{LeaseId, Nanos, SequenceNumber};
+use beachdb_proto::documents::MembersStatus;
 use beachdb_proto::{Command, LeaseReply, Operation, Response, Subject, WatchCommand};
-use beachdb_proto::{Description, MemberList, Reply, UserList};
+use beachdb_proto::{Description, Reply, UserList};
 
 const MEMORY_BYTES: usize = 64 << 20;
 const VALUE_BYTES: usize = 1 << 20;
@@ -30,8 +31,7 @@ impl Node {
                 Reply::Described(Box::new(Description::Users(list)))
             }
             Operation::Describe(Subject::Members) => {
-                let list =
-                    MemberList { members: Vec::new(), roster: Vec::new(), is_committed: true };
+                let list = MembersStatus { committed: true, ..MembersStatus::default() };
                 Reply::Described(Box::new(Description::Members(list)))
             }
             Operation::Watch(WatchCommand { from, .. }) => {

@@ -39,14 +39,14 @@ use crate::requests::table::State;
 use crate::requests::table::Ticket;
 use crate::requests::tasks::{self, with};
 use beachdb_base::{LogIndex, Nanos};
+use beachdb_engine::Scrub;
 use beachdb_engine::checkpoint::{Checkpoint, CheckpointError, CheckpointStep, Origin};
-use beachdb_engine::{Scrub, ScrubReport};
 use beachdb_env::{Lane, RESERVE_FILE_NAME};
 use beachdb_proto as proto;
 use beachdb_proto::Refusal;
+use beachdb_proto::documents::{self, Verify};
 use beachdb_proto::{ErrorCode, Response};
 use beachdb_wal::LogKind;
-use serde::Serialize;
 use std::cell::RefCell;
 use std::path::{Component, Path, PathBuf};
 use std::rc::Rc;
@@ -57,46 +57,11 @@ const RETRY_MS: u32 = 1_000;
 const OWN_NAMES: [&str; 6] =
     ["engine", "raft", REGIONS_DIR, identity::NAME, identity::LOCK_NAME, RESERVE_FILE_NAME];
 
-/// The last checkpoint, for STATUS.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct CheckpointStatus {
-    /// The directory of the checkpoint.
-    pub dir: String,
-    /// `flushing`, `copying`, `done`, or `failed`.
-    pub state: &'static str,
-    /// Why it failed.
-    pub error: Option<String>,
-    /// The last entry in it, when it is done.
-    pub applied: Option<u64>,
-    /// The last sequence number in it, when it is done.
-    pub last_seq: Option<u64>,
-    /// Bytes of the sstables in it so far.
-    pub done_bytes: u64,
-    /// Bytes of all its sstables; 0 before they are known.
-    pub bytes: u64,
-    /// Milliseconds it took, so far.
-    pub ms: u64,
-}
-
-/// The last check of all files, for STATUS.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct VerifyStatus {
-    /// Whether it is over.
-    pub done: bool,
-    /// The limit on the bytes that it reads per second; `null`: no limit.
-    pub rate: Option<u64>,
-    /// Milliseconds it took, so far.
-    pub ms: u64,
-    /// What it read, and what it found.
-    #[serde(flatten)]
-    pub report: ScrubReport,
-}
-
 /// The last checkpoint and the last check, for STATUS. Their tasks update them.
 #[derive(Default)]
 pub(crate) struct Maintenance {
-    checkpoint: Option<Rc<RefCell<CheckpointStatus>>>,
-    verify: Option<Rc<RefCell<VerifyStatus>>>,
+    checkpoint: Option<Rc<RefCell<documents::Checkpoint>>>,
+    verify: Option<Rc<RefCell<Verify>>>,
 }
 
 /// Whether the command still runs: its task holds the other reference to the status.
@@ -109,11 +74,11 @@ impl Maintenance {
         self.checkpoint.as_ref().is_some_and(is_running)
     }
 
-    pub fn checkpoint_status(&self) -> Option<CheckpointStatus> {
+    pub fn checkpoint_status(&self) -> Option<documents::Checkpoint> {
         Some(self.checkpoint.as_ref()?.borrow().clone())
     }
 
-    pub fn verify_status(&self) -> Option<VerifyStatus> {
+    pub fn verify_status(&self) -> Option<Verify> {
         Some(self.verify.as_ref()?.borrow().clone())
     }
 
@@ -148,9 +113,9 @@ impl Maintenance {
         let through = cx.replica.machine().applied().0;
         let by = cx.logged_name(ticket.caller());
         log::info!("checkpoint: begins dir={dir:?} through={through} by={by:?}");
-        let status = Rc::new(RefCell::new(CheckpointStatus {
+        let status = Rc::new(RefCell::new(documents::Checkpoint {
             dir: dir.display().to_string(),
-            state: "flushing",
+            state: "flushing".to_owned(),
             error: None,
             applied: None,
             last_seq: None,
@@ -199,7 +164,7 @@ impl Maintenance {
         let rate = (rate > 0).then_some(rate);
         log::info!("verify: begins bytes={}", scrub.report().total_bytes);
         let report = scrub.report().clone();
-        let status = Rc::new(RefCell::new(VerifyStatus { done: false, rate, ms: 0, report }));
+        let status = Rc::new(RefCell::new(Verify { done: false, rate, ms: 0, report }));
         self.verify = Some(Rc::clone(&status));
         tasks::spawn(cx, check_files(Box::new(scrub), status));
         cx.finish(ticket, commands::done(cx));
@@ -222,7 +187,7 @@ async fn make_checkpoint(
     dir: &Path,
     through: LogIndex,
     began: Nanos,
-    status: &RefCell<CheckpointStatus>,
+    status: &RefCell<documents::Checkpoint>,
 ) -> Result<Checkpoint, (ErrorCode, String)> {
     let shutting_down = || (ErrorCode::ShuttingDown, "the server is shutting down".to_owned());
     let flush = tasks::until(|cx| match is_stopping(cx) {
@@ -247,7 +212,7 @@ async fn make_checkpoint(
     loop {
         {
             let status = &mut *status.borrow_mut();
-            status.state = "copying";
+            status.state = "copying".to_owned();
             (status.done_bytes, status.bytes) = work.progress();
             status.ms = ms_since(began);
         }
@@ -265,13 +230,13 @@ fn report_checkpoint(
     dir: &Path,
     made: Result<Checkpoint, (ErrorCode, String)>,
     began: Nanos,
-    status: &mut CheckpointStatus,
+    status: &mut documents::Checkpoint,
 ) -> Result<Response, Refusal> {
     status.ms = ms_since(began);
     let Checkpoint { dir, description, linked, copied_bytes } =
         made.map_err(|(code, message)| {
             log::warn!("checkpoint: failed dir={dir:?} reason={message:?}");
-            status.state = "failed";
+            status.state = "failed".to_owned();
             status.error = Some(message.clone());
             Refusal::new(code, proto::Effect::NotApplied, message)
         })?;
@@ -281,7 +246,7 @@ fn report_checkpoint(
     log::info!(
         "checkpoint: done dir={dir:?} entry={index} linked={linked} copied_bytes={copied_bytes}"
     );
-    status.state = "done";
+    status.state = "done".to_owned();
     status.done_bytes = description.bytes;
     status.bytes = description.bytes;
     status.applied = Some(index.0);
@@ -290,7 +255,7 @@ fn report_checkpoint(
 }
 
 /// Checks all files in steps, with the pauses that its rate needs.
-async fn check_files(mut scrub: Box<Scrub>, status: Rc<RefCell<VerifyStatus>>) {
+async fn check_files(mut scrub: Box<Scrub>, status: Rc<RefCell<Verify>>) {
     let began = with(|cx| cx.now);
     let rate = status.borrow().rate;
     while !with(|cx| is_stopping(cx)) {
@@ -298,7 +263,7 @@ async fn check_files(mut scrub: Box<Scrub>, status: Rc<RefCell<VerifyStatus>>) {
         (rest_ns, scrub) =
             tasks::job(Lane::Maintenance, move || (scrub.step_at(rate), scrub)).await;
         let (report, ms) = (scrub.report(), ms_since(began));
-        status.replace(VerifyStatus { done: rest_ns.is_none(), rate, ms, report: report.clone() });
+        status.replace(Verify { done: rest_ns.is_none(), rate, ms, report: report.clone() });
 
         match (rest_ns, report.damaged) {
             (Some(ns), _) => tasks::sleep_until(with(|cx| cx.now.plus(ns))).await,

@@ -56,7 +56,7 @@ impl Hosting {
             )));
         };
         let neighbors = &cx.replica.neighbors;
-        if let Some(why) = &neighbors.no_room
+        if let Some(why) = &neighbors.shortage
             && !neighbors.hosted.contains(&region)
         {
             return Err(refusal(format!("node {node_id} has no room for another region: {why}")));

@@ -337,7 +337,7 @@ fn check_node(cx: &Context, key: &[u8]) -> Result<(), Refusal> {
             "the key is not inside region {id}; see beachctl region list"
         )));
     }
-    match cx.replica.read_only_reason().or_else(|| cx.replica.neighbors.no_room.clone()) {
+    match cx.replica.read_only_reason().or_else(|| cx.replica.neighbors.shortage.clone()) {
         Some(why) => Err(refusal(format!("node {node} has no room for another region: {why}"))),
         None => Ok(()),
     }

@@ -94,7 +94,7 @@ fn a_draining_leader_asks_the_next_voter_when_the_first_cannot_lead() {
     assert!(!cluster.is_drained(leader), "the first is still being asked");
     cluster.pass(700);
     assert!(cluster.is_drained(leader));
-    assert_eq!(cluster.node(others[1]).status(Nanos(0)).role, "leader");
+    assert_eq!(cluster.node(others[1]).status(Nanos(0)).role.unwrap(), "leader");
 }
 
 /// A leadership transfer without a named target tries the next voter if the first one cannot lead.

@@ -69,7 +69,11 @@ impl Cluster {
         self.same_state();
         let nodes = self.running();
         for node in &nodes {
-            assert_eq!(self.node(*node).status(self.now()).queue.requests, 0, "node {node}");
+            assert_eq!(
+                self.node(*node).status(self.now()).queue.unwrap().requests,
+                0,
+                "node {node}"
+            );
         }
         self.node(nodes[0]).last_seq().0 - seq
     }

@@ -35,8 +35,11 @@ fn writers_are_slowed_down_for_a_majority_of_replicas_and_not_for_one_alone() {
     assert!((80..400).contains(&ms), "{ms} ms");
     let node = cluster.node(leader);
     let now = cluster.now();
-    let shown = node.figures(now).engine.unwrap().write_pressure;
-    assert!(shown > 0.0 && node.stats(now).engine["write_pressure"] == shown, "{shown}");
+    let shown = node.engine_stats().write_pressure;
+    assert!(
+        shown > 0.0 && serde_json::json!(node.stats(now))["engine"]["write_pressure"] == shown,
+        "{shown}"
+    );
     // What one said that is not heard any more does not count for long.
     cluster.hold(followers[0], Lane::Flush, false);
     cluster.pass(1_000);

@@ -493,7 +493,7 @@ fn a_follower_that_cannot_read_the_key_of_a_condition_stops_taking_entries_at_it
     }
     let status = cluster.node(damaged).status(Nanos(0));
     assert!(status.peers.dropped_no_room > 0, "{:?}", status.peers);
-    assert!(status.log.live_bytes < 128 << 10, "{:?}", status.log);
+    assert!(status.log.unwrap().live_bytes < 128 << 10, "{:?}", status.log);
     cluster.break_tables(damaged, false);
     cluster.pass(5_000);
     cluster.same_state();

@@ -135,7 +135,7 @@ pub(super) fn rewind(
     moment: Moment,
     choice: &mut Option<Choice>,
 ) -> Result<State, RestoreError> {
-    let engine = Engine::open_to_look(env, EngineOptions::new(source))?;
+    let engine = Engine::open_read_only(env, EngineOptions::new(source))?;
     let replicated = Replicated::of_engine(MAX_SESSIONS, &engine)
         .map_err(|error| RestoreError::of_source(from, error))?;
     let last = engine.last_seq();

@@ -32,7 +32,7 @@ pub(super) struct DataEnd {
 impl DataEnd {
     /// The state in the sstables of the data directory `dir`. Blocks.
     pub fn of_engine(env: &Env, dir: &Path) -> Option<Self> {
-        let engine = Engine::open_to_look(env, EngineOptions::new(dir.join(ENGINE_DIR))).ok()?;
+        let engine = Engine::open_read_only(env, EngineOptions::new(dir.join(ENGINE_DIR))).ok()?;
         let rows = Replicated::of_engine(MAX_SESSIONS, &engine).ok()?;
         Some(Self { rows, last: engine.last_seq() })
     }

@@ -387,7 +387,7 @@ impl Recovery {
 
     /// Marks the uid of the new cluster, so that the old members recognize its descent.
     #[must_use]
-    pub fn with_descent(mut self) -> Self {
+    pub fn with_lineage(mut self) -> Self {
         if !self.logged {
             self.plan.cluster = lineage::descendant(self.plan.cluster, self.plan.old_members());
         }
@@ -547,7 +547,7 @@ struct StoredState {
 impl StoredState {
     fn read(env: &Env, dir: &Path, resumed: bool) -> Result<Self, RecoverError> {
         let unreadable = |part, fault| RecoverError::Unreadable { dir: dir.into(), part, fault };
-        let engine = Engine::open_to_look(env, EngineOptions::new(dir.join(ENGINE_DIR)))
+        let engine = Engine::open_read_only(env, EngineOptions::new(dir.join(ENGINE_DIR)))
             .map_err(|error| unreadable("engine", error.into()))?;
         engine.check_tables().map_err(|error| unreadable("engine", error.into()))?;
         let applied = engine.applied();

@@ -1,6 +1,6 @@
 //! The way of a client's command into the node: its rights, its admission, and its owner.
 
-use super::{Node, describe, lost_directory, report};
+use super::{Node, lost_directory, report};
 use crate::Action;
 use crate::replica::Phase;
 use crate::requests::admission::{access, hello, regions};
@@ -54,7 +54,7 @@ impl Node {
             }
             Operation::Regions => regions::reply(cx, conn).into(),
             Operation::Describe(subject) => {
-                Reply::Described(describe::of(&cx.replica, subject).into())
+                Reply::Described(report::description(&cx.replica, subject).into())
             }
             Operation::Document(subject) => report::document(self, subject).into(),
 

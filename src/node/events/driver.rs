@@ -14,9 +14,10 @@ use crate::requests::context::Context;
 use crate::requests::leadership;
 use crate::requests::table::Slot;
 use crate::{
-    CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus, Neighbors,
-    NodeConfig, RegionVersion, Stats, Status, Tuning,
+    CertificateExpiry, ConditionStats, Identity, LinkStatus, MembersStatus, Neighbors, NodeConfig,
+    RegionVersion, Status, Tuning,
 };
+use crate::{EngineReport, Outcomes};
 use crate::{IdentityError, NodeState};
 use crate::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};
 use beachdb_base::access::{Account, AccountKey, Verifier};
@@ -25,7 +26,9 @@ use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::trace::StageStats;
 use beachdb_base::{ClusterUid, LogIndex, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber};
 use beachdb_engine::Engine;
+use beachdb_engine::EngineStats;
 use beachdb_proto as proto;
+use beachdb_proto::documents::Stats;
 use beachdb_proto::{Command, Notice, Pulse, Refusal, Survey, SurveyReply};
 use beachdb_raft::{Raft, Role};
 use beachdb_raft_log::RaftLog;
@@ -178,12 +181,6 @@ impl Node {
         }
     }
 
-    /// The number of nodes of other clusters that clients may take for this one.
-    #[must_use]
-    pub fn rival_count(&self, now: Nanos) -> usize {
-        self.cluster.rivals.status(now).len()
-    }
-
     /// The members whose replica differs from that of a majority. If no majority is known, these
     /// are the members that differ from this node.
     #[must_use]
@@ -264,7 +261,7 @@ impl Node {
         self.health.receive(now, from, pulse, is_returned);
         self.cx.member_space.receive(now, &self.cx.replica, from, &pulse);
         if self.cx.replica.raft().leader() == Some(from) {
-            let wanted_bytes = pulse.room.map_or(0, |room| room.wanted_bytes);
+            let wanted_bytes = pulse.free_space.map_or(0, |space| space.wanted_bytes);
             self.cx.replica.space.free_space_for(from, wanted_bytes);
         }
         self.cx.replica.set_timeout_of(from, pulse.election_timeout_ns);
@@ -526,10 +523,41 @@ impl Node {
         self.cx.replica.neighbors = neighbors;
     }
 
-    /// The node's present numbers.
+    /// The figures of the engine. Its pressure includes that of the followers.
     #[must_use]
-    pub fn figures(&self, now: Nanos) -> Figures<'_> {
-        report::figures(self, now)
+    pub fn engine_stats(&self) -> EngineStats {
+        let write_pressure = self.requests.writes.throttle().pressure(&self.cx.replica).value();
+        EngineStats { write_pressure, ..self.cx.replica.machine().stats() }
+    }
+
+    /// Whether puts are refused for lack of space, or because of an alarm.
+    #[must_use]
+    pub fn refuses_puts(&self) -> bool {
+        self.cx.replica.read_only_reason().is_some() || self.cx.replica.rows().alarms().is_raised()
+    }
+
+    /// The leases that have not ended.
+    #[must_use]
+    pub fn lease_count(&self) -> u64 {
+        self.cx.replica.rows().leases().stats().live
+    }
+
+    /// How often this process has cut the history early.
+    #[must_use]
+    pub fn history_cuts(&self) -> u64 {
+        self.cx.replica.apply.history.cuts()
+    }
+
+    /// The replies since the start, by request and outcome.
+    #[must_use]
+    pub const fn outcomes(&self) -> &Outcomes {
+        &self.cx.admission.outcomes
+    }
+
+    /// Where the time of requests goes.
+    #[must_use]
+    pub const fn stages(&self) -> &StageStats {
+        &self.cx.admission.stages
     }
 
     /// The estimated bytes of this node's data, by kind.
@@ -698,17 +726,17 @@ impl Node {
     /// Sets the settings that STATUS shows. They must contain no secret, because every client may
     /// ask.
     pub fn set_settings(&mut self, settings: serde_json::Value) {
-        self.settings = settings;
+        self.settings = Some(serde_json::from_value(settings).expect("the settings are an object"));
     }
 
-    /// Sets the expiry of the driver's certificates, for STATUS and [`Figures`].
+    /// Sets the expiry of the driver's certificates, for STATUS.
     pub fn set_certificates(&mut self, certificates: CertificateExpiry) {
         self.certificates = certificates;
     }
 
     /// Figures of the engine and the node.
     #[must_use]
-    pub fn stats(&self, now: Nanos) -> Stats {
+    pub fn stats(&self, now: Nanos) -> Stats<EngineReport> {
         report::stats(self, now)
     }
 }

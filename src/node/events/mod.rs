@@ -16,6 +16,7 @@ use crate::types::{Event, FatalError};
 use crate::{CertificateExpiry, NodeConfig};
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::{Completion, Env, LockGuard};
+use beachdb_proto::documents::Settings;
 use beachdb_raft as raft;
 use beachdb_raft::Entry;
 use beachdb_raft::LogView;
@@ -23,10 +24,11 @@ use beachdb_raft::Message;
 use beachdb_raft::message::Body;
 
 mod commands;
-mod describe;
 mod driver;
 mod lost_directory;
 mod report;
+
+pub use report::EngineReport;
 
 /// A replica, and the features that serve its clients and operators.
 pub struct Node {
@@ -41,7 +43,7 @@ pub struct Node {
     /// The wall clock of the machine, as the driver last reported it. Only for STATUS, like the
     /// settings.
     wall_ms: Option<u64>,
-    settings: serde_json::Value,
+    settings: Option<Settings>,
     certificates: CertificateExpiry,
     /// This is the last field, so that it is dropped after every handle on the jobs. The last
     /// handle waits for the helper threads. No other process may open the directory while they may
@@ -75,8 +77,8 @@ impl Node {
             opened_at: None,
             recovery,
             wall_ms: None,
-            settings: serde_json::Value::Null,
-            certificates: CertificateExpiry::new(),
+            settings: None,
+            certificates: CertificateExpiry::default(),
             _lock: lock,
         }
     }

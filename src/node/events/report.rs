@@ -1,33 +1,46 @@
-//! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and its figures.
+//! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and USERS.
 
 use super::Node;
 use crate::cluster::readiness;
 use crate::replica::Replica;
 use crate::requests::admission::hello;
 use crate::requests::gates::Gate;
-use crate::status::{EVENTS_SHOWN, json};
-use crate::{
-    Figures, MemberStatus, MembersStatus, MemoryStatus, ProgressStatus, ReadStats, SnapshotStatus,
-    StageDetail, Stats, Status,
-};
-use beachdb_base::trace::{Stage, StageStats};
+use beachdb_base::trace::Stage;
 use beachdb_base::{Member, Nanos};
 use beachdb_engine::EngineStats;
 use beachdb_proto::Response;
 use beachdb_proto::Subject;
-use beachdb_proto::documents::RosterEntry;
+use beachdb_proto::documents::{
+    MemberStatus, MembersStatus, MemoryStatus, ProgressStatus, ReadStats, RosterEntry, Snapshots,
+    StageHistogram, Stats, Status,
+};
+use beachdb_proto::{Description, Summary};
 use beachdb_raft::LogStore;
 use beachdb_raft::RaftStatus;
-use std::collections::BTreeMap;
+
+/// Trace events shown in STATS.
+const EVENTS_SHOWN: usize = 32;
+
+/// The field `engine` of STATS.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct EngineReport {
+    /// Its pressure includes that of the followers.
+    #[serde(flatten)]
+    pub stats: EngineStats,
+    /// The estimated bytes of the node's data, by kind.
+    pub space: beachdb_base::usage::Space,
+}
+
+fn json(document: &impl serde::Serialize) -> String {
+    serde_json::to_string(document).expect("documents have string keys and finite numbers")
+}
 
 pub(super) fn document(node: &Node, subject: Subject) -> Response {
     let replica = &node.cx.replica;
     match subject {
         Subject::Status => Response::Status(json(&status(node, node.cx.now))),
         Subject::Stats => Response::Stats(json(&stats(node, node.cx.now))),
-        Subject::Members => {
-            Response::Members(json(&MembersStatus { roster: roster(replica), ..members(replica) }))
-        }
+        Subject::Members => Response::Members(json(&with_roster(replica))),
         Subject::Users => {
             let users = replica.rows().users().status(replica.id().node, replica.requires_login());
             Response::Users(json(&users))
@@ -35,133 +48,132 @@ pub(super) fn document(node: &Node, subject: Subject) -> Response {
     }
 }
 
+/// What etcd's API asks for, without JSON.
+pub(super) fn description(replica: &Replica, subject: Subject) -> Description {
+    match subject {
+        Subject::Status | Subject::Stats => Description::Status(summary(replica)),
+        Subject::Members => Description::Members(with_roster(replica)),
+        Subject::Users => Description::Users(replica.rows().users().list()),
+    }
+}
+
+fn summary(replica: &Replica) -> Summary {
+    let engine = replica.machine().stats();
+    let states = [engine.flush_state, engine.compaction_state];
+    let reserve = replica.config().reserve_bytes;
+    Summary {
+        leader: replica.raft().leader().map(|leader| leader.node.0),
+        term: replica.raft().term().0,
+        commit: replica.raft().commit().0,
+        applied: replica.machine().applied().0.0,
+        memtable_bytes: replica.machine().memtable_bytes(),
+        read_only: replica.read_only_reason(),
+        read_fault: replica.read_faults().last().map(str::to_owned),
+        alarms: replica.rows().alarms().members(),
+        table_bytes: engine.table_bytes,
+        spare_bytes: replica.space.free_bytes().map(|free| free.saturating_sub(reserve)),
+        is_compacting: engine.compaction_asked_for,
+        is_stuck: states.iter().any(|it| matches!(*it, "waiting for space" | "failed")),
+    }
+}
+
 pub(super) fn status(node: &Node, now: Nanos) -> Status {
-    let (queue, log, raft) = (
-        node.requests.writes.queue_status(&node.cx, now),
-        node.cx.replica.log().stats(),
-        node.cx.replica.raft().status(),
-    );
+    let Node { cx, requests, cluster, .. } = node;
+    let (replica, machine) = (&cx.replica, cx.replica.machine());
+    let (queue, log, raft) =
+        (requests.writes.queue_status(cx, now), replica.log().stats(), replica.raft().status());
     let memory = MemoryStatus {
         queue_bytes: queue.bytes,
         log_bytes: log.memory_bytes + log.pending_bytes,
-        memtable_bytes: node.cx.replica.machine().memtable_bytes(),
+        memtable_bytes: machine.memtable_bytes(),
     };
+    let summary = |stage: Stage| (stage.name().to_owned(), cx.admission.stages.summary(stage));
     Status {
         schema: 1,
-        version: beachdb_base::VERSION,
-        node: node.cx.replica.identity().node_id.0,
-        cluster: node.cx.replica.identity().cluster_id.clone(),
-        cluster_uid: hello::cluster_uid(&node.cx.replica),
-        region: node.cx.replica.regions().number().map(|id| id.0),
-        formed_ms: node.cx.replica.peers().formed_ms(now),
-        incarnation: format!("{:016x}", node.cx.replica.identity().incarnation),
-        role: node.cx.replica.raft().role().name(),
-        term: node.cx.replica.raft().term().0,
-        leader: node.cx.replica.raft().leader().map(|id| id.node.0),
-        ready: node.cx.replica.is_ready(),
-        not_ready_reason: readiness::not_ready_reason(&node.cx),
-        members: member_status(&node.cx.replica, &raft),
+        version: Some(beachdb_base::VERSION.to_owned()),
+        node: Some(replica.identity().node_id.0),
+        cluster: Some(replica.identity().cluster_id.clone()),
+        cluster_uid: hello::cluster_uid(replica),
+        region: replica.regions().number().map(|id| id.0),
+        formed_ms: replica.peers().formed_ms(now),
+        incarnation: Some(format!("{:016x}", replica.identity().incarnation)),
+        role: Some(raft.role.name().to_owned()),
+        term: Some(raft.term.0),
+        leader: raft.leader.map(|id| id.node.0),
+        ready: replica.is_ready(),
+        not_ready_reason: readiness::not_ready_reason(cx),
+        members: member_status(replica, &raft),
         transfer_target: raft.transfer.map(|to| to.node.0),
-        snapshots: snapshots(&node.cx.replica, now),
-        peers: node.cx.replica.io.counters(),
-        links: node.cx.links.clone(),
-        commit: node.cx.replica.raft().commit().0,
-        applied: node.cx.replica.machine().applied().0.0,
-        age_ms: node.cx.freshness.age_ms(now),
-        flushed: node.cx.replica.machine().flushed_applied().0.0,
-        last_seq: node.cx.replica.machine().last_seq().0,
-        oldest_readable_seq: node.cx.replica.oldest_readable_seq().0,
-        history_floor: node.cx.replica.rows().floor().map(|floor| floor.0),
-        history_ms: node.cx.replica.apply.history.length_ms(now),
-        history_cut: node.cx.replica.history_cut(now),
-        read_only: node.cx.replica.read_only_reason(),
-        alarms: node.cx.replica.rows().alarms().members(),
-        disk_free_bytes: node.cx.replica.space.free_bytes(),
-        disk_total_bytes: node.cx.replica.space.total_bytes(),
-        data_dir_lost: node.cx.replica.space.data_dir.lost().map(str::to_owned),
-        uptime_ms: now.since(node.opened_at.unwrap_or(now)) / 1_000_000,
+        snapshots: snapshots(replica, now),
+        peers: replica.io.counters(),
+        links: cx.links.clone(),
+        commit: Some(raft.commit.0),
+        applied: Some(machine.applied().0.0),
+        age_ms: cx.freshness.age_ms(now),
+        flushed: machine.flushed_applied().0.0,
+        last_seq: Some(machine.last_seq().0),
+        oldest_readable_seq: replica.oldest_readable_seq().0,
+        history_floor: replica.rows().floor().map(|floor| floor.0),
+        history_ms: replica.apply.history.length_ms(now),
+        history_cut: replica.history_cut(now),
+        read_only: replica.read_only_reason(),
+        alarms: replica.rows().alarms().members(),
+        disk_free_bytes: replica.space.free_bytes(),
+        disk_total_bytes: replica.space.total_bytes(),
+        data_dir_lost: replica.space.data_dir.lost().map(str::to_owned),
+        uptime_ms: Some(now.since(node.opened_at.unwrap_or(now)) / 1_000_000),
         wall_ms: node.wall_ms,
-        boot_id: node.cx.replica.config().boot_id.clone(),
+        boot_id: replica.config().boot_id.clone(),
         certificates_not_after_s: node.certificates.clone(),
         settings: node.settings.clone(),
-        queue,
-        log,
-        memory,
-        replay: node.cx.replica.replay_status(),
-        checkpoint: node.cluster.maintenance.checkpoint_status(),
-        verify: node.cluster.maintenance.verify_status(),
-        read_fault: node.cx.replica.read_faults().last().map(str::to_owned),
+        queue: Some(queue),
+        log: Some(log),
+        memory: Some(memory),
+        replay: replica.replay_status(),
+        checkpoint: cluster.maintenance.checkpoint_status(),
+        verify: cluster.maintenance.verify_status(),
+        read_fault: replica.read_faults().last().map(str::to_owned),
         recovery: node.recovery.clone(),
-        stages: Stage::ALL
-            .into_iter()
-            .map(|stage| (stage.name(), node.cx.admission.stages.summary(stage)))
-            .collect(),
-        state: node.cx.replica.state().name(),
-        health: node.health.status(&node.cx),
-        rivals: node.cluster.rivals.status(node.cx.now),
-        replicas: node.cluster.comparison.status(&node.cx.replica),
-        space: node.cx.replica.used_space(),
-        etcd_flags: node.cx.replica.config().has_etcd_flags,
+        stages: Stage::ALL.map(summary).into(),
+        state: Some(replica.state().name().to_owned()),
+        health: Some(node.health.status(cx)),
+        rivals: cluster.rivals.status(cx.now),
+        replicas: cluster.comparison.status(replica),
+        space: Some(replica.used_space()),
+        etcd_flags: replica.config().has_etcd_flags,
     }
 }
 
-pub(super) fn stats(node: &Node, now: Nanos) -> Stats {
-    let mut engine = serde_json::json!(node.cx.replica.machine().stats());
-    // The pressure includes that of the followers, which the engine does not know.
-    engine["write_pressure"] =
-        node.requests.writes.throttle().pressure(&node.cx.replica).value().into();
-    engine["space"] = serde_json::json!(node.cx.replica.used_space());
+pub(super) fn stats(node: &Node, now: Nanos) -> Stats<EngineReport> {
+    let Node { cx, requests, .. } = node;
+    let (replica, stages) = (&cx.replica, &cx.admission.stages);
+    let histogram = |stage: Stage| {
+        let (summary, buckets) = (Some(stages.summary(stage)), stages.buckets(stage));
+        (stage.name().to_owned(), StageHistogram { summary, buckets })
+    };
+    let events = replica.trace().last(EVENTS_SHOWN);
     Stats {
         schema: 1,
-        engine,
-        requests: node.cx.admission.counters,
-        outcomes: node.cx.admission.outcomes.clone(),
-        queue: node.requests.writes.queue_status(&node.cx, now),
+        engine: EngineReport { stats: node.engine_stats(), space: replica.used_space() },
+        requests: Some(cx.admission.counters.clone()),
+        outcomes: cx.admission.outcomes.by_name(),
+        queue: requests.writes.queue_status(cx, now),
         reads: ReadStats {
-            on_disk: node.cx.disk.len() as u64,
-            scans: node.cx.gates.len(Gate::Scans) as u64,
-            wire_snapshots: node.cx.page_pins.scans.len() as u64,
-            oldest_wire_snapshot: node.cx.page_pins.scans.oldest().map(|seq| seq.0),
-            watches: node.requests.watches.waiting() as u64,
-            delayed_watch_replies: node.requests.watches.delays(),
+            on_disk: cx.disk.len() as u64,
+            scans: cx.gates.len(Gate::Scans) as u64,
+            wire_snapshots: cx.page_pins.scans.len() as u64,
+            oldest_wire_snapshot: cx.page_pins.scans.oldest().map(|seq| seq.0),
+            watches: requests.watches.waiting() as u64,
+            delayed_watch_replies: requests.watches.delays(),
         },
-        sessions: node.cx.replica.rows().session_stats(),
-        leases: node.cx.replica.rows().leases().stats(),
-        conditions: node.cx.replica.apply.condition_stats(),
-        log: node.cx.replica.log().stats(),
-        tally: *node.cx.replica.tally(),
-        recent: node.cx.replica.tally().recent(now),
-        stages: stage_details(&node.cx.admission.stages),
-        events: node.cx.replica.trace().last(EVENTS_SHOWN),
-    }
-}
-
-pub(super) fn figures(node: &Node, now: Nanos) -> Figures<'_> {
-    let write_pressure = node.requests.writes.throttle().pressure(&node.cx.replica).value();
-    let engine = node.cx.replica.machine().stats();
-    Figures {
-        ready: node.cx.replica.is_ready(),
-        read_only: node.cx.replica.read_only_reason().is_some()
-            || node.cx.replica.rows().alarms().is_raised(),
-        read_fault: node.cx.replica.read_faults().last().is_some(),
-        data_dir_lost: node.cx.replica.space.data_dir.lost().is_some(),
-        disk_free_bytes: node.cx.replica.space.free_bytes(),
-        certificates: &node.certificates,
-        raft: node.cx.replica.raft().status(),
-        voters: node.cx.replica.raft().membership().voters().count(),
-        tally: *node.cx.replica.tally(),
-        applied: node.cx.replica.machine().applied().0,
-        last_seq: node.cx.replica.machine().last_seq(),
-        history_cuts: node.cx.replica.apply.history.cuts(),
-        queue: node.requests.writes.queue_status(&node.cx, now),
-        requests: node.cx.admission.counters,
-        outcomes: &node.cx.admission.outcomes,
-        log: node.cx.replica.log().stats(),
-        snapshots: snapshots(&node.cx.replica, now),
-        wire_snapshots: node.cx.page_pins.scans.len(),
-        leases: node.cx.replica.rows().leases().stats().live,
-        stages: &node.cx.admission.stages,
-        engine: Some(EngineStats { write_pressure, ..engine }),
+        sessions: replica.rows().session_stats(),
+        leases: replica.rows().leases().stats(),
+        conditions: replica.apply.condition_stats(),
+        log: Some(replica.log().stats()),
+        tally: Some(replica.tally().counts),
+        recent: Some(replica.tally().recent(now)),
+        stages: Stage::ALL.map(histogram).into(),
+        events: events.iter().map(|event| serde_json::json!(event)).collect(),
     }
 }
 
@@ -183,14 +195,14 @@ pub(super) fn members(replica: &Replica) -> MembersStatus {
     }
 }
 
-fn roster(replica: &Replica) -> Vec<RosterEntry> {
+fn with_roster(replica: &Replica) -> MembersStatus {
     let entries = replica.rows().roster().entries().map(|(node, entry)| RosterEntry {
         node: node.0,
         name: entry.name.clone(),
         planned_at: if entry.is_planned() { entry.address.clone() } else { String::new() },
         pending: entry.pending.map(|pending| pending.name().to_owned()),
     });
-    entries.collect()
+    MembersStatus { roster: entries.collect(), ..members(replica) }
 }
 
 fn member_status(replica: &Replica, raft: &RaftStatus) -> Vec<MemberStatus> {
@@ -213,13 +225,13 @@ fn member_status(replica: &Replica, raft: &RaftStatus) -> Vec<MemberStatus> {
         client_address: member.client_address,
         progress: progress(member.replica),
     };
-    super::describe::members(replica).map(status).collect()
+    latest_members(replica).map(status).collect()
 }
 
-fn snapshots(replica: &Replica, now: Nanos) -> SnapshotStatus {
+fn snapshots(replica: &Replica, now: Nanos) -> Snapshots {
     let sender = &replica.sender;
     let receiver = replica.receiver();
-    SnapshotStatus {
+    Snapshots {
         sending: sender.status(now),
         waiting: sender.waiting(now),
         rate_limit: sender.bytes_per_s(),
@@ -231,8 +243,17 @@ fn snapshots(replica: &Replica, now: Nanos) -> SnapshotStatus {
     }
 }
 
-fn stage_details(stages: &StageStats) -> BTreeMap<&'static str, StageDetail> {
-    let detail =
-        |stage| StageDetail { summary: stages.summary(stage), buckets: stages.buckets(stage) };
-    Stage::ALL.into_iter().map(|stage| (stage.name(), detail(stage))).collect()
+/// The members with their latest addresses.
+fn latest_members(replica: &Replica) -> impl Iterator<Item = Member> {
+    // The log of a removed member usually lacks its removal.
+    let remaining = replica.lifecycle().removal().and_then(|removal| removal.members.as_ref());
+    remaining.unwrap_or(replica.raft().membership()).members().map(|member| {
+        // A member that has moved has announced its new address itself.
+        let announced = replica.client_address(member.replica.node);
+        Member {
+            peer_address: replica.rows().roster().peer_address(member).to_owned(),
+            client_address: announced.unwrap_or(&member.client_address).to_owned(),
+            ..*member
+        }
+    })
 }

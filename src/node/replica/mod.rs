@@ -22,7 +22,7 @@ use crate::config::Tuning;
 use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, NodeConfig, PeerFacts, Tally};
 use apply::lease_clock::Urgency;
-use apply::{Applied, Applier, ReplayLack, ReplayStatus, has_too_many_range_deletes};
+use apply::{Applied, Applier, ReplayLack, has_too_many_range_deletes};
 use beachdb_base::batch::{BatchRef, FLAG_RANGE_DELETES, WriteBatch, with_tombstones};
 use beachdb_base::lease::Renewals;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
@@ -35,6 +35,8 @@ use beachdb_base::{
 use beachdb_engine::JobOutcome;
 use beachdb_env::JobId;
 use beachdb_env::{Completion, Env};
+use beachdb_proto::documents::HistoryCut;
+use beachdb_proto::documents::ReplayStatus;
 use beachdb_raft::message::{Append, Body};
 use beachdb_raft::{
     Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, ProposeError, Raft, Role,
@@ -1137,7 +1139,7 @@ impl Replica {
     }
 
     /// See [`History::last_cut`](apply::history::History::last_cut).
-    pub fn history_cut(&self, now: Nanos) -> Option<apply::history_cuts::CutStatus> {
+    pub fn history_cut(&self, now: Nanos) -> Option<HistoryCut> {
         self.apply.history.last_cut(&self.core, now)
     }
 
@@ -1150,7 +1152,7 @@ impl Replica {
 
     /// Whether the disk has space for a write of `bytes`, after the uncommitted ones.
     pub fn has_space_for(&self, bytes: usize) -> bool {
-        self.space.has_space_for((bytes + self.core.raft.uncommitted_bytes()) as u64)
+        self.space.has_space_for(&self.core, (bytes + self.core.raft.uncommitted_bytes()) as u64)
     }
 
     /// See [`Space::space_for_puts`].

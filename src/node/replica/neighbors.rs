@@ -15,7 +15,7 @@ pub struct Neighbors {
     /// The regions that have a replica in the process, including new ones.
     pub hosted: Vec<RegionId>,
     /// Why the process cannot take one more region.
-    pub no_room: Option<String>,
+    pub shortage: Option<String>,
 }
 
 /// Changes whenever a replica has new facts about its region: the epoch, the entry of the members,

@@ -82,7 +82,7 @@ impl MemberSpace {
             Some(old) if pulse.applied < last => (old.next.1, end),
             _ => (logged, end),
         };
-        let space_bytes = pulse.room.map_or(u64::MAX, |room| room.bytes);
+        let space_bytes = pulse.free_space.map_or(u64::MAX, |space| space.bytes);
         let fresh_ns = timeout_ns(replica).max(pulse.election_timeout_ns.unwrap_or(0));
         self.reports.insert(from, Report { at: now, fresh_ns, space_bytes, covered_bytes, next });
     }

@@ -147,7 +147,7 @@ fn who_would_wait_too_long_is_told_when_to_come_back_and_then_waits_no_more() {
     let after_ms = u64::from(refused.retry_after_ms);
     assert!((1_000..1_500).contains(&after_ms), "{after_ms} ms for {} MiB", admitted + 1);
     assert_eq!(
-        cluster.node(1).status(now(&cluster)).queue.retry_after_ms,
+        cluster.node(1).status(now(&cluster)).queue.unwrap().retry_after_ms,
         refused.retry_after_ms - 123
     );
     // Whoever has less time than the others take is not even let in.

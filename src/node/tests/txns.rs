@@ -427,7 +427,7 @@ fn queue_counts_the_memory_of_decoded_requests() {
     ] {
         let mut cluster = ready();
         cluster.submit(1, request, 10_000);
-        let bytes = cluster.node(1).status(beachdb_base::Nanos::ZERO).queue.bytes;
+        let bytes = cluster.node(1).status(beachdb_base::Nanos::ZERO).queue.unwrap().bytes;
         assert!(bytes > least as u64, "{}: {bytes}", request.opcode().name());
     }
 }

@@ -77,7 +77,7 @@ fn watch_waits_for_the_next_change_of_its_key() {
     cluster.driver(1).settle();
     assert_eq!(waiting(&cluster), 3);
     // They are not in the queue, and the event loop may still poll for the log of a single client.
-    assert_eq!(cluster.node(1).status(Nanos(0)).queue.requests, 0);
+    assert_eq!(cluster.node(1).status(Nanos(0)).queue.unwrap().requests, 0);
     cluster.put_now(1, "tide", "low");
     let expected = (vec![plain_put(last + 1, "tide=low")], last + 1);
     assert_eq!(changes(cluster.reply(1, watches[0])), expected);
@@ -119,7 +119,7 @@ fn watch_without_a_change_says_up_to_where_there_is_none() {
     assert_eq!(changes(cluster.reply(1, future)), (vec![], last + 1), "later numbers do not exist");
     let slowest = cluster.driver(1).paths.iter().map(|(_, path)| path.total()).max().unwrap();
     assert!(slowest < 20_000_000, "{slowest} ns would be in the slow log");
-    assert_eq!(cluster.node(1).stats(Nanos(0)).requests.expired_in_queue, 0);
+    assert_eq!(cluster.node(1).stats(Nanos(0)).requests.unwrap().expired_in_queue, 0);
     // Requests that arrive now are not refused because of these waits.
     assert!(cluster.node(1).status(Nanos(0)).stages["total"].p99_us < 20_000.0);
 }

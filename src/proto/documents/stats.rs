@@ -1,30 +1,39 @@
 //! STATS.
 
-use super::Log;
+use super::QueueStatus;
 use beachdb_base::trace::StageBuckets;
+use beachdb_base::trace::StageSummary;
+use beachdb_base::usage::LogStats;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The body of STATS.
+/// The body of STATS. A node writes all figures of its engine, and readers take an [`Engine`].
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
-pub struct Stats {
-    pub engine: Engine,
+pub struct Stats<E = Engine> {
+    pub schema: u32,
+    pub engine: E,
     pub requests: Option<RequestCounters>,
     /// The numbers of replies, by request and then by outcome.
     pub outcomes: BTreeMap<String, BTreeMap<String, u64>>,
-    pub log: Option<Log>,
+    pub queue: QueueStatus,
+    pub reads: ReadStats,
+    pub sessions: SessionStats,
+    pub leases: LeaseStats,
+    pub conditions: ConditionStats,
+    pub log: Option<LogStats>,
     pub tally: Option<Tally>,
     pub recent: Option<Recent>,
     /// By the name of the stage.
     pub stages: BTreeMap<String, StageHistogram>,
+    /// The last trace events, oldest first.
+    pub events: Vec<Value>,
 }
 
+/// The figures of the engine that readers use.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Engine {
     pub memtable_bytes: Option<u64>,
     pub frozen_memtables: Option<u64>,
@@ -54,7 +63,6 @@ pub struct Engine {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Cache {
     pub capacity: u64,
     pub bytes: u64,
@@ -64,7 +72,6 @@ pub struct Cache {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Level {
     pub level: u64,
     pub tables: u64,
@@ -75,7 +82,6 @@ pub struct Level {
 
 /// The compaction in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Compaction {
     pub reason: Option<String>,
     pub level: u64,
@@ -87,7 +93,6 @@ pub struct Compaction {
 
 /// A finished flush or compaction.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Work {
     /// `None` for a flush.
     pub reason: Option<String>,
@@ -104,7 +109,6 @@ pub struct Work {
 
 /// How long writes were delayed, by reason.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Stalls {
     pub memtables_ms: u64,
     pub level0_ms: u64,
@@ -126,27 +130,12 @@ impl Stalls {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Lookups {
     pub filtered: u64,
     pub false_positives: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct RequestCounters {
-    pub busy: u64,
-    pub busy_by_reason: BTreeMap<String, u64>,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Tally {
-    pub stood_still: u64,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct Recent {
     pub leader_changes: u64,
     pub stood_still: u64,
@@ -168,7 +157,119 @@ pub struct LogSync {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
 pub struct StageHistogram {
+    #[serde(flatten)]
+    pub summary: Option<StageSummary>,
     pub buckets: StageBuckets,
+}
+
+/// Reads now, for STATS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ReadStats {
+    /// Gets and scan slices that wait for the disk.
+    pub on_disk: u64,
+    /// Scans between two slices.
+    pub scans: u64,
+    /// Read snapshots that are pinned for the next page of a scan.
+    pub wire_snapshots: u64,
+    /// The oldest of them; `null` when there is none.
+    pub oldest_wire_snapshot: Option<u64>,
+    /// Watches that wait for a change, or whose reply is delayed.
+    pub watches: u64,
+    /// Replies to watches that were delayed since the start, because their changes had many
+    /// watchers.
+    pub delayed_watch_replies: u64,
+}
+
+/// Counters since start-up, for STATS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ConditionStats {
+    /// Batches with conditions that were judged.
+    pub judged: u64,
+    /// Of those, the ones that were not applied because a condition did not hold.
+    pub failed: u64,
+    /// Jobs that read the key of at least one condition.
+    pub lookups: u64,
+    /// The keys of conditions in these jobs.
+    pub keys: u64,
+    /// Times that apply waited for such a job.
+    pub waits: u64,
+}
+
+/// Counts, for STATS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct LeaseStats {
+    /// Leases that have not ended.
+    pub live: u64,
+    /// The limit on them.
+    pub max: u64,
+    /// The lease clock in the last applied entry.
+    pub clock_ms: u64,
+}
+
+/// Counts, for STATS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct SessionStats {
+    /// Sessions registered and not evicted.
+    pub open: u64,
+    /// The limit on sessions. One more evicts the least recently used session.
+    pub max: u64,
+    /// Outcomes kept for retries.
+    pub outcomes: u64,
+}
+
+/// Counters since start-up, for STATUS.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+pub struct RequestCounters {
+    /// Requests admitted.
+    #[serde(default)]
+    pub admitted: u64,
+    /// Requests answered without an error.
+    #[serde(default)]
+    pub answered_ok: u64,
+    /// Requests answered with an error, refusals included.
+    #[serde(default)]
+    pub answered_error: u64,
+    /// Refused because a queue was full or writes stalled.
+    pub busy: u64,
+    /// The same by reason.
+    pub busy_by_reason: BTreeMap<String, u64>,
+    /// Deadlines passed before admission.
+    #[serde(default)]
+    pub expired_at_admission: u64,
+    /// Deadlines passed in the queue, before propose or before the read.
+    #[serde(default)]
+    pub expired_in_queue: u64,
+    /// Deadlines passed after propose: the write's effect is unknown to its client.
+    #[serde(default)]
+    pub expired_after_propose: u64,
+    /// Refused because the disk is full.
+    #[serde(default)]
+    pub no_space: u64,
+    /// Requests whose connection was closed before the reply.
+    #[serde(default)]
+    pub abandoned: u64,
+}
+
+/// Counted since start-up.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+pub struct Tally {
+    /// Elections in which this node was a candidate.
+    #[serde(default)]
+    pub elections: u64,
+    /// Leader changes that this node observed: to another node, or to the same one in a later term.
+    #[serde(default)]
+    pub leader_changes: u64,
+    /// Writes that it offered to the log as the leader.
+    #[serde(default)]
+    pub proposals: u64,
+    /// Bytes of the log groups that it synced.
+    #[serde(default)]
+    pub log_written_bytes: u64,
+    /// Times that the process or the machine paused for half a second or more.
+    pub stood_still: u64,
 }

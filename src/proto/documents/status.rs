@@ -1,42 +1,47 @@
 //! STATUS and MEMBERS.
 
-use super::Document;
 use beachdb_base::MemberRole;
+use beachdb_base::trace::StageSummary;
+use beachdb_base::usage::LogStats;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The body of STATUS.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Status {
+    pub schema: u32,
     pub version: Option<String>,
     pub node: Option<u64>,
     pub cluster: Option<String>,
     pub cluster_uid: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<u64>,
     pub formed_ms: Option<u64>,
     pub incarnation: Option<String>,
     pub role: Option<String>,
     pub term: Option<u64>,
     pub leader: Option<u64>,
-    /// Such as `serving`, `restored`, `conflict`, or `removed`. An older node has none.
-    pub state: Option<String>,
-    pub health: Option<Health>,
-    pub rivals: Vec<RivalStatus>,
-    pub replicas: ReplicasStatus,
     pub ready: bool,
-    pub last_seq: Option<u64>,
     pub not_ready_reason: Option<String>,
     /// Empty while the node waits to be added to a cluster.
     pub members: Vec<MemberStatus>,
+    pub transfer_target: Option<u64>,
     pub snapshots: Snapshots,
+    pub peers: PeerCounters,
     pub links: Vec<LinkStatus>,
     pub commit: Option<u64>,
     pub applied: Option<u64>,
+    pub age_ms: Option<u64>,
+    pub flushed: u64,
+    pub last_seq: Option<u64>,
+    pub oldest_readable_seq: u64,
+    pub history_floor: Option<u64>,
+    pub history_ms: Option<u64>,
+    pub history_cut: Option<HistoryCut>,
     pub read_only: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub alarms: Vec<u64>,
-    pub space: Option<beachdb_base::usage::Space>,
     pub disk_free_bytes: Option<u64>,
     pub disk_total_bytes: Option<u64>,
     pub data_dir_lost: Option<String>,
@@ -45,17 +50,24 @@ pub struct Status {
     pub boot_id: Option<String>,
     pub certificates_not_after_s: CertificateExpiry,
     pub settings: Option<Settings>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub etcd_flags: bool,
-    pub queue: Option<Queue>,
-    pub log: Option<Log>,
+    pub queue: Option<QueueStatus>,
+    pub log: Option<LogStats>,
     pub memory: Option<MemoryStatus>,
+    pub replay: ReplayStatus,
+    pub recovery: Vec<String>,
     pub checkpoint: Option<Checkpoint>,
-    pub verify: Option<Document<Verify>>,
+    pub verify: Option<Verify>,
     pub read_fault: Option<String>,
-    pub history_cut: Option<HistoryCut>,
     /// By the name of the stage.
     pub stages: BTreeMap<String, StageSummary>,
+    /// Such as `serving`, `restored`, `conflict`, or `removed`. An older node has none.
+    pub state: Option<String>,
+    pub health: Option<Health>,
+    pub rivals: Vec<RivalStatus>,
+    pub replicas: ReplicasStatus,
+    pub space: Option<beachdb_base::usage::Space>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub etcd_flags: bool,
 }
 
 /// A node of another cluster that clients may take for this one.
@@ -81,8 +93,10 @@ pub struct ReplicasStatus {
 /// What a member has measured about itself and its links.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Health {
+    pub cause: Option<String>,
+    pub sends_clients_away: bool,
+    pub lag_ms: u64,
     pub pulse_ms: u64,
     pub timer_delay_ms: u64,
     pub longest_sync_ms: u64,
@@ -93,7 +107,6 @@ pub struct Health {
 /// The link to one other member.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PeerHealth {
     pub node: u64,
     pub unanswered_ms: u64,
@@ -121,7 +134,7 @@ impl Status {
 }
 
 /// The body of MEMBERS: who belongs to the cluster, as far as this node knows.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub struct MembersStatus {
     /// 1.
     #[serde(default)]
@@ -160,6 +173,14 @@ pub struct RosterEntry {
     pub planned_at: String,
     /// `learner`, `voter`, `initial`, `promote`, or `remove`; `None` if no change waits.
     pub pending: Option<String>,
+}
+
+impl RosterEntry {
+    /// Whether it was added as a voter, so that the leader promotes it when it has caught up.
+    #[must_use]
+    pub fn will_vote(&self) -> bool {
+        matches!(self.pending.as_deref(), Some("voter" | "initial"))
+    }
 }
 
 impl MembersStatus {
@@ -244,13 +265,18 @@ pub struct ProgressStatus {
     pub recent: bool,
 }
 
-/// The snapshots that a leader sends to lagging followers.
+/// The snapshots that are being sent or received.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Snapshots {
     pub sending: Vec<TransferStatus>,
-    pub waiting: Vec<Document<WaitingStatus>>,
+    pub waiting: Vec<WaitingStatus>,
+    pub rate_limit: Option<u64>,
+    pub receiving: Option<ReceiveStatus>,
+    pub installing: bool,
+    pub refused_reason: Option<String>,
+    pub sent: SnapshotSendCounters,
+    pub received: SnapshotReceiveCounters,
 }
 
 /// A transfer, for STATUS.
@@ -336,31 +362,28 @@ impl LinkStatus {
 /// Seconds since 1970, for each port that uses TLS.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CertificateExpiry {
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<u64>,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
+impl CertificateExpiry {
+    /// The name of each port that uses TLS, with its time.
+    pub fn by_port(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        let ports = [("client", self.client), ("peer", self.peer)];
+        ports.into_iter().filter_map(|(port, at)| Some((port, at?)))
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Settings {
     #[serde(rename = "data-dir")]
     pub data_dir: Option<String>,
     pub join: Option<bool>,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Queue {
-    pub requests: u64,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Log {
-    pub last_index: u64,
-    pub live_bytes: u64,
+    #[serde(flatten)]
+    pub others: serde_json::Map<String, serde_json::Value>,
 }
 
 /// Bytes of data in memory, for STATUS.
@@ -376,39 +399,145 @@ pub struct MemoryStatus {
     pub memtable_bytes: u64,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Checkpoint {
-    pub dir: String,
-    pub state: String,
-    pub last_seq: Option<u64>,
-    pub bytes: u64,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct Verify {
-    pub done: bool,
-    pub bytes: u64,
-    pub total_bytes: u64,
-    pub tables: u64,
-    pub segments: u64,
-    pub damaged: u64,
-    pub faults: Vec<String>,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[non_exhaustive]
-pub struct StageSummary {
-    pub p50_us: Option<f64>,
-}
-
 /// The last time that the node has dropped history earlier than it should.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct HistoryCut {
     pub reason: String,
     pub before_seq: u64,
     pub ago_ms: u64,
+}
+
+/// The last checkpoint, or the one that is being made.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Checkpoint {
+    pub dir: String,
+    /// `flushing`, `copying`, `done`, or `failed`.
+    pub state: String,
+    pub error: Option<String>,
+    pub applied: Option<u64>,
+    pub last_seq: Option<u64>,
+    #[serde(default)]
+    pub done_bytes: u64,
+    pub bytes: u64,
+    #[serde(default)]
+    pub ms: u64,
+}
+
+/// The last check of all files, or the one that is under way.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Verify {
+    pub done: bool,
+    pub rate: Option<u64>,
+    #[serde(default)]
+    pub ms: u64,
+    #[serde(flatten)]
+    pub report: beachdb_base::usage::ScrubReport,
+}
+
+/// A snapshot that is being received, for STATUS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ReceiveStatus {
+    /// The last entry in it.
+    pub index: u64,
+    /// Its size.
+    pub bytes: u64,
+    /// How much of it is written.
+    pub written: u64,
+    /// Bytes written in the last second, about.
+    pub bytes_per_s: u64,
+}
+
+/// How far the replay of the log is, for STATUS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ReplayStatus {
+    /// The applied index when the node opened, before any entry was replayed.
+    pub from_index: u64,
+    /// Where the replay ends; `null` until an entry of its leader's own term is known to be
+    /// committed.
+    pub to_index: Option<u64>,
+    /// Whether it is done.
+    pub done: bool,
+}
+
+/// Messages since start-up, for STATUS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct PeerCounters {
+    /// Handed to the network.
+    pub sent: u64,
+    /// Taken from the network.
+    pub received: u64,
+    /// Not for this replica: dropped.
+    pub misaddressed: u64,
+    /// From another cluster of the same name: dropped.
+    pub other_cluster: u64,
+    /// Held back for a sync, and not sent because the term moved on.
+    pub dropped_stale: u64,
+    /// Held back for a sync, and not sent because too many waited.
+    pub dropped_full: u64,
+    /// Appends not taken because too much of the log waits to be applied.
+    pub dropped_no_room: u64,
+}
+
+/// Transfers since start-up, for STATUS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct SnapshotSendCounters {
+    /// Begun.
+    pub started: u64,
+    /// Installed by their receiver.
+    pub completed: u64,
+    /// Given up: silence, a refusal, or an unreadable file.
+    pub failed: u64,
+    /// Pieces sent.
+    pub chunks: u64,
+    /// Bytes in them, those that were sent again included.
+    pub bytes: u64,
+    /// Times that a transfer went back after a loss.
+    pub rewinds: u64,
+}
+
+/// Transfers since start-up, for STATUS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct SnapshotReceiveCounters {
+    /// Begun.
+    pub started: u64,
+    /// Installed.
+    pub installed: u64,
+    /// Refused or failed: no space, a damaged file, an impossible description.
+    pub refused: u64,
+    /// Replaced by another one, or forgotten.
+    pub abandoned: u64,
+    /// Bytes written, over all transfers.
+    pub bytes: u64,
+    /// Bytes that were received again after a loss.
+    pub repeated_bytes: u64,
+    /// Chunks that were damaged, came in the wrong order, or did not fit in the queue.
+    pub dropped_chunks: u64,
+}
+
+/// The present state of the queue, for STATUS.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+pub struct QueueStatus {
+    /// Requests admitted and not finished.
+    pub requests: u64,
+    /// Their bytes.
+    #[serde(default)]
+    pub bytes: u64,
+    /// Limit on requests.
+    #[serde(default)]
+    pub max_requests: u64,
+    /// Limit on bytes.
+    #[serde(default)]
+    pub max_bytes: u64,
+    /// Requests that were finished per second, recently.
+    #[serde(default)]
+    pub served_per_s: u64,
+    /// What BUSY would advise now, in ms.
+    #[serde(default)]
+    pub retry_after_ms: u32,
 }

@@ -12,7 +12,7 @@ const STRAIN_ROWS: usize = 2;
 
 /// A member's disk space for puts, and the space that it asks its followers to free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Room {
+pub struct FreeSpace {
     /// The bytes of puts that it can store after its last applied entry.
     pub bytes: u64,
     /// The size of a large put that it has recently refused because a majority lacked space; 0 if
@@ -101,7 +101,7 @@ pub struct Pulse {
     /// Its election timeout. It is sent only after a strain.
     pub election_timeout_ns: Option<u64>,
     /// Its free disk space. It is sent only after an election timeout.
-    pub room: Option<Room>,
+    pub free_space: Option<FreeSpace>,
 }
 
 impl Pulse {
@@ -132,7 +132,7 @@ impl Pulse {
         }
         if let Some(ns) = self.strain.and(self.election_timeout_ns) {
             out.extend_from_slice(&ns.to_be_bytes());
-            if let Some(Room { bytes, wanted_bytes }) = self.room {
+            if let Some(FreeSpace { bytes, wanted_bytes }) = self.free_space {
                 put_u64s(out, [bytes, wanted_bytes]);
             }
         }
@@ -160,12 +160,12 @@ impl Pulse {
             }
             None => (None, further),
         };
-        let (election_timeout_ns, room) = match (strain, further) {
+        let (election_timeout_ns, free_space) = match (strain, further) {
             (_, []) => (None, None),
             (Some(_), [row]) => (Some(u64::from_be_bytes(*row)), None),
             (Some(_), &[timeout, bytes, wanted]) => {
                 let [ns, bytes, wanted_bytes] = [timeout, bytes, wanted].map(u64::from_be_bytes);
-                (Some(ns), Some(Room { bytes, wanted_bytes }))
+                (Some(ns), Some(FreeSpace { bytes, wanted_bytes }))
             }
             _ => return None,
         };
@@ -201,7 +201,7 @@ impl Pulse {
             digest,
             strain,
             election_timeout_ns,
-            room,
+            free_space,
         })
     }
 }
@@ -229,7 +229,7 @@ mod tests {
             digest: None,
             strain: None,
             election_timeout_ns: None,
-            room: None,
+            free_space: None,
         };
         let mut bytes = Vec::new();
         pulse.encode(&mut bytes).unwrap();
@@ -268,7 +268,8 @@ mod tests {
             assert_eq!(Pulse::decode(&bytes[..bytes.len() - 8]), Some(earlier));
             assert_eq!(Pulse::decode(&bytes[..bytes.len() - 16]), None);
 
-            let with_room = Pulse { room: Some(Room { bytes: 4, wanted_bytes: 5 }), ..pulse };
+            let with_room =
+                Pulse { free_space: Some(FreeSpace { bytes: 4, wanted_bytes: 5 }), ..pulse };
             let mut longer = Vec::new();
             with_room.encode(&mut longer).unwrap();
             assert!(longer.ends_with([1, 2, 3, 4, 5].map(u64::to_be_bytes).as_flattened()));

@@ -71,7 +71,7 @@ pub(crate) fn run(
         }
     };
 
-    let plan = recovery.with_descent().with_fixed_jump(jump).carry_out()?;
+    let plan = recovery.with_lineage().with_fixed_jump(jump).carry_out()?;
     warn_of_recovery_jump(env, dir, jump);
     log::warn!(
         "start: forced a new cluster that may lack acknowledged writes, add the other members \

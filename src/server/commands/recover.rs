@@ -99,7 +99,7 @@ pub fn run(
     };
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
     let recovery = Recovery::prepare(env, &args.data_dir, fresh, &request)?;
-    let recovery = recovery.with_descent().with_fixed_jump(jump);
+    let recovery = recovery.with_lineage().with_fixed_jump(jump);
     explain(&args.data_dir, recovery.plan(), out)?;
     if recovery.is_log_cut() {
         writeln!(out, "{CUT_LOG}\n")?;

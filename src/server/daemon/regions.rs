@@ -166,7 +166,7 @@ impl Regions {
         let table = self.table();
         let first = table.records.get(&None).map(|first| first.id);
         let hosted = table.threads.keys().copied().chain(first).collect();
-        Neighbors { map: table.records.values().collect(), hosted, no_room: None }
+        Neighbors { map: table.records.values().collect(), hosted, shortage: None }
     }
 
     /// Publishes the new record of a loop's region.

@@ -198,12 +198,11 @@ impl Context {
     /// The state that etcd's probes report.
     pub fn condition(&self) -> Condition {
         let node = self.service.node();
-        let figures = node.figures(self.now);
         let members = node.raft().membership();
         let me = node.replica();
         Condition {
-            is_out_of_space: figures.read_only,
-            is_corrupt: figures.read_fault,
+            is_out_of_space: node.refuses_puts(),
+            is_corrupt: node.has_read_fault(),
             lacks_leader: node.raft().leader().is_none(),
             is_learner: members.replica(me).is_some() && !members.is_voter(me),
         }
@@ -216,12 +215,11 @@ impl Context {
         self.calls.write(&mut out);
         self.peers.metrics(self.now, self.service.standing(), &mut out);
         let node = self.service.node();
-        let figures = node.figures(self.now);
-        node_metrics(&mut out, &figures);
-        out.space(node.used_space());
-        out.split_data(node.rival_count(self.now), &node.differing_members());
-        etcd::add_node(&mut out, &figures, node.config().reserve_bytes, self.etcd.settings.version);
-        etcd::add_replica(&mut out, node.raft(), node.key_counts());
+        let (status, stats) = (node.status(self.now), node.stats(self.now));
+        node_metrics(&mut out, node, &status, &stats);
+        out.space(stats.engine.space);
+        out.split_data(status.rivals.len(), &node.differing_members());
+        etcd::add_node(&mut out, node, &status, &stats, self.etcd.settings.version);
         if let Some(bytes) = self.system.virtual_bytes() {
             etcd::add_virtual_memory(&mut out, bytes);
         }

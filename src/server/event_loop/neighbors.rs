@@ -50,8 +50,8 @@ impl RegionHandle {
         }
 
         let count = self.regions.count();
-        let no_room = Budget::new(cx.settings.reloader.config(), count).shortage();
-        cx.service.node_mut().set_neighbors(Neighbors { no_room, ..self.regions.neighbors() });
+        let shortage = Budget::new(cx.settings.reloader.config(), count).shortage();
+        cx.service.node_mut().set_neighbors(Neighbors { shortage, ..self.regions.neighbors() });
 
         Ok(std::mem::replace(&mut self.count, count) != count)
     }

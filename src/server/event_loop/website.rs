@@ -141,7 +141,7 @@ impl Pages for View<'_> {
     fn status(&self) -> String {
         let node = self.cx.service.node();
         let mut status = node.status(self.cx.now);
-        status.settings = serde_json::Value::Null;
+        status.settings = None;
         serde_json::to_string(&status).expect("the status has string keys and finite numbers")
     }
 

@@ -124,8 +124,7 @@ impl Certificates {
     pub fn expiry(&self) -> CertificateExpiry {
         let client = self.client.as_ref().and_then(ServerTls::not_after_s);
         let peer = self.peer.as_ref().and_then(|tls| tls.server.not_after_s());
-        let ports = [("client", client), ("peer", peer)];
-        ports.into_iter().filter_map(|(port, at)| Some((port, at?))).collect()
+        CertificateExpiry { client, peer }
     }
 
     /// Logs the certificates that have expired or will expire soon. `now` counts from 1970.
@@ -137,7 +136,7 @@ impl Certificates {
 
     pub(crate) fn expiry_warnings(&self, now: Duration) -> Vec<(log::Level, String)> {
         let mut warnings = Vec::new();
-        for (port, not_after_s) in self.expiry() {
+        for (port, not_after_s) in self.expiry().by_port() {
             let left_s = not_after_s.saturating_sub(now.as_secs());
             let days = left_s / DAY_S;
             let advice = format!("replace it and send SIGHUP port={port}");

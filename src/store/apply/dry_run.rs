@@ -38,7 +38,7 @@ pub struct DryRun {
 impl DryRun {
     /// Begins at the engine's last flush.
     pub fn open(env: &Env, engine_dir: PathBuf, max_sessions: usize) -> Result<Self, DryRunError> {
-        let engine = Engine::open_to_look(env, EngineOptions::new(engine_dir))?;
+        let engine = Engine::open_read_only(env, EngineOptions::new(engine_dir))?;
         let rows = Replicated::of_engine(max_sessions, &engine)?;
 
         let mut machine = Machine::new(engine);

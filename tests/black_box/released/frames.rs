@@ -7,7 +7,7 @@ use beachdb_base::{ClusterUid, LogIndex, NodeId};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::peer::{self, PeerFrame};
-use beachdb_proto::{ClusterIdentity, Notice, Pulse, Room, Strain};
+use beachdb_proto::{ClusterIdentity, FreeSpace, Notice, Pulse, Strain};
 
 fn from_hex(rows: &str) -> Vec<u8> {
     let digits: String = rows.lines().collect();
@@ -58,7 +58,7 @@ fn released_pulse_keeps_its_timeout_and_idle_flag() {
 fn released_pulse_keeps_its_room() {
     let frame = from_hex(include_str!("../../released/0.5.0/pulse-with-room.hex"));
     let pulse = Pulse::decode(&frame).expect("a pulse");
-    assert_eq!(pulse.room, Some(Room { bytes: 0x6_0995_8e8c, wanted_bytes: 0 }));
+    assert_eq!(pulse.free_space, Some(FreeSpace { bytes: 0x6_0995_8e8c, wanted_bytes: 0 }));
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn print_cost(state: &RegionState, (kept, moved): (u64, u64)) {
     let syncs = state
         .survey
         .answers()
-        .filter_map(|(_, answer)| answer.status.stages.get(Stage::Sync.name())?.p50_us);
+        .filter_map(|(_, answer)| Some(answer.status.stages.get(Stage::Sync.name())?.p50_us));
     let sync_ns = (syncs.fold(0.0, f64::max) * 1e3) as u64;
     eprintln!(
         "beachctl: region {} keeps about {} of its tables, and about {} move. Its writes will pause for a flush and {SYNCS} syncs of {} each",

@@ -7,6 +7,7 @@ use super::samples::Samples;
 use crate::TcpQuality;
 use beachdb_base::Nanos;
 use beachdb_proto::Pulse;
+use beachdb_proto::documents::PeerHealth;
 
 /// The number of round trips that are kept, one for each pulse that this node sends.
 const SAMPLES: usize = 8;
@@ -34,16 +35,6 @@ pub(super) struct Contact {
     pub tcp: TcpQuality,
     /// Part of a large frame from it has arrived since this node's last pulse.
     pub is_sending: bool,
-}
-
-/// A member in STATUS.
-#[derive(Clone, PartialEq, Debug, serde::Serialize)]
-pub(super) struct ContactStatus {
-    node: u64,
-    unanswered_ms: u64,
-    round_trip_us: u64,
-    tcp_round_trip_us: u64,
-    loss_percent: u64,
 }
 
 impl Contact {
@@ -122,8 +113,8 @@ impl Contact {
         self.round_trips.mean() - self.round_trips.min()
     }
 
-    pub fn status(&self, node: u64, now: Nanos) -> ContactStatus {
-        ContactStatus {
+    pub fn status(&self, node: u64, now: Nanos) -> PeerHealth {
+        PeerHealth {
             node,
             unanswered_ms: self.unanswered_ns(now) / 1_000_000,
             round_trip_us: self.round_trips.mean() / 1_000,

@@ -29,9 +29,10 @@ use crate::requests::Requests;
 use crate::requests::context::Context;
 use crate::{OutgoingPulse, TcpQuality};
 use beachdb_base::{Nanos, NodeId, ReplicaId, Term};
-use beachdb_proto::{Pulse, Room, Strain};
+use beachdb_proto::documents;
+use beachdb_proto::{FreeSpace, Pulse, Strain};
 use beachdb_raft::Event;
-use contact::{Contact, ContactStatus};
+use contact::Contact;
 use fault::Fault;
 use lag::Lag;
 use pauses::Pauses;
@@ -82,19 +83,6 @@ pub(crate) struct Health {
     measured_leader: Option<ReplicaId>,
     /// The number of requests that were admitted before the last pulse.
     admitted: u64,
-}
-
-/// The field `health` of STATUS.
-#[derive(Clone, PartialEq, Debug, serde::Serialize)]
-pub struct HealthStatus {
-    cause: Option<&'static str>,
-    sends_clients_away: bool,
-    lag_ms: u64,
-    pulse_ms: u64,
-    timer_delay_ms: u64,
-    longest_sync_ms: u64,
-    resumed_ms: Option<u64>,
-    peers: Vec<ContactStatus>,
 }
 
 const fn timeout_ns(cx: &Context) -> u64 {
@@ -450,7 +438,7 @@ impl Health {
             is_idle: cx.table.admitted() == self.admitted && !cx.table.anybody_waits(),
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
             election_timeout_ns: Some(timeout_ns),
-            room: Some(Room {
+            free_space: Some(FreeSpace {
                 bytes: replica.space_for_puts(),
                 wanted_bytes: cx.member_space.wanted_bytes(now),
             }),
@@ -462,11 +450,11 @@ impl Health {
         pulse
     }
 
-    pub fn status(&self, cx: &Context) -> HealthStatus {
+    pub fn status(&self, cx: &Context) -> documents::Health {
         let lifecycle = cx.replica.lifecycle();
         let peers = self.contacts.iter();
-        HealthStatus {
-            cause: lifecycle.unhealthy().map(|it| it.cause.name()),
+        documents::Health {
+            cause: lifecycle.unhealthy().map(|it| it.cause.name().to_owned()),
             sends_clients_away: lifecycle.sends_clients_away(),
             lag_ms: self.lag.ns(cx.now) / 1_000_000,
             pulse_ms: timeout_ns(cx) / PULSES_PER_TIMEOUT / 1_000_000,

@@ -17,12 +17,12 @@ impl Pauses {
         if !self.has_new(cx) {
             return false;
         }
-        *self = Self { count: cx.replica.tally().stood_still, resumed_at: Some(cx.now) };
+        *self = Self { count: cx.replica.tally().counts.stood_still, resumed_at: Some(cx.now) };
         true
     }
 
     fn has_new(&self, cx: &Context) -> bool {
-        cx.replica.tally().stood_still > self.count
+        cx.replica.tally().counts.stood_still > self.count
     }
 
     /// The time since the last pause. A request that has waited for its end is served before

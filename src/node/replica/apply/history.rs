@@ -41,13 +41,14 @@
 //! marks begin again, and versions live longer by this.
 
 use super::history_budget::{Budget, CROWDED_MEASURE_EVERY_NS};
-use super::history_cuts::{CutReason, CutStatus, Cuts};
+use super::history_cuts::{CutReason, Cuts};
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{AUTO_HISTORY_NS, DEFAULT_HISTORY_NS, MAX_RANGE_DELETES};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::JobId;
+use beachdb_proto::documents::HistoryCut;
 use beachdb_store::kv::ReadFault;
 use std::collections::VecDeque;
 
@@ -117,7 +118,7 @@ impl History {
     }
 
     /// The last cut, while the history is shorter because of it.
-    pub fn last_cut(&self, core: &Core, now: Nanos) -> Option<CutStatus> {
+    pub fn last_cut(&self, core: &Core, now: Nanos) -> Option<HistoryCut> {
         self.cuts.status(now, kept_ns(core))
     }
 

@@ -1,29 +1,27 @@
 //! [`Cuts`]: the record of history that was dropped earlier than `--history` promises.
 
 use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_proto::documents::HistoryCut;
 
 /// A cause that lasts cuts the history every second, but is logged only this often.
 const LOG_EVERY_NS: u64 = 60_000_000_000;
 
 /// Why the history was cut.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum CutReason {
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CutReason {
     /// The live range deletes approach their limit.
     RangeDeletes,
     /// The disk is full, or the history would fill it.
     DiskSpace,
 }
 
-/// The last cut, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
-pub struct CutStatus {
-    /// Why the history was cut.
-    pub reason: CutReason,
-    /// The history before this sequence number was dropped.
-    pub before_seq: u64,
-    /// The time since the cut.
-    pub ago_ms: u64,
+impl CutReason {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::RangeDeletes => "range_deletes",
+            Self::DiskSpace => "disk_space",
+        }
+    }
 }
 
 /// The cuts that this process has made, of its own history or as the leader.
@@ -59,8 +57,12 @@ impl Cuts {
     }
 
     /// The last cut, unless `keep_ns` have passed. The history would have lost that part by then.
-    pub fn status(&self, now: Nanos, keep_ns: u64) -> Option<CutStatus> {
+    pub fn status(&self, now: Nanos, keep_ns: u64) -> Option<HistoryCut> {
         let (at, reason, to) = self.last.filter(|(at, ..)| now.since(*at) <= keep_ns)?;
-        Some(CutStatus { reason, before_seq: to.0, ago_ms: now.since(at) / 1_000_000 })
+        Some(HistoryCut {
+            reason: reason.name().to_owned(),
+            before_seq: to.0,
+            ago_ms: now.since(at) / 1_000_000,
+        })
     }
 }

@@ -33,7 +33,7 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::{MAX_LEASES, MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
 use beachdb_base::{LeaseId, LogIndex, Nanos, Term};
-use beachdb_engine::WriteRoom;
+use beachdb_engine::WriteState;
 use beachdb_raft::LogStore;
 use beachdb_raft::{Entry, Role};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -267,7 +267,7 @@ impl LeaseClock {
             if self.is_in_flight(core) {
                 return None;
             }
-            if core.machine.write_room() == WriteRoom::Ok && !space.is_read_only(core) {
+            if core.machine.write_state() == WriteState::Ok && !space.is_read_only(core) {
                 due = due.min(self.next_checkpoint);
             }
             due.max(self.next_timer)
@@ -317,7 +317,7 @@ impl LeaseClock {
         }
         // Renewals write rows, so they wait for a flush like other writes. Nothing ends meanwhile.
         if !self.ids.is_empty()
-            && core.machine.write_room() != WriteRoom::Ok
+            && core.machine.write_state() != WriteState::Ok
             && core.machine.read_only_reason().is_none()
         {
             return None;

@@ -16,9 +16,9 @@
 //! Apply *pauses* in these cases:
 //! - A snapshot is being installed.
 //! - The memtables are full until a flush ends. A follower's log then grows up to a limit. A
-//!   leader pauses only after an entry that has deleted many keys, because admission reserves memory
-//!   for its other writes. A replay does not pause if the flush waits for disk space: it rebuilds
-//!   the memtables from before the restart, and can serve reads.
+//!   leader pauses only after an entry that has deleted many keys, because admission reserves
+//!   memory for its other writes. A replay does not pause if the flush waits for disk space: it
+//!   rebuilds the memtables from before the restart, and can serve reads.
 //! - There are more range deletes than compaction keeps up with. A leader limits those that it
 //!   admits, but its log may have thousands of others when it is elected. The entry that raises the
 //!   history floor past them may come later, so the replica drops a part of its own [`history`].
@@ -36,9 +36,11 @@ use beachdb_base::limits::SEGMENTS_AT_OPEN;
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
-use beachdb_engine::WriteRoom;
+use beachdb_engine::WriteState;
 use beachdb_env::JobId;
 use beachdb_env::Lane;
+use beachdb_proto::documents::ConditionStats;
+use beachdb_proto::documents::ReplayStatus;
 use beachdb_raft::Persist;
 use beachdb_raft::{Entry, Role};
 use beachdb_raft::{LogStore, LogView};
@@ -60,7 +62,7 @@ use disk_wait::{DiskWait, Need};
 use history::History;
 use history_cuts::CutReason;
 use lease_clock::LeaseClock;
-use prefetch::{ConditionStats, Prefetch};
+use prefetch::Prefetch;
 use split::Splitting;
 use std::sync::Arc;
 use user_changes::UserChanges;
@@ -120,18 +122,6 @@ pub(crate) struct Applier {
     pub user_changes: UserChanges,
     pub checksum: Checksum,
     pub deleted_keys: DeletedKeys,
-}
-
-/// How far the replay of the log is, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
-pub struct ReplayStatus {
-    /// The applied index when the node opened, before any entry was replayed.
-    pub from_index: u64,
-    /// Where the replay ends; `null` until an entry of its leader's own term is known to be
-    /// committed.
-    pub to_index: Option<u64>,
-    /// Whether it is done.
-    pub done: bool,
 }
 
 /// The result of an applied entry, for the requests that wait for it.
@@ -243,7 +233,7 @@ impl Applier {
 
         // Admission has reserved the memory for a leader's writes, but only for their own bytes.
         let is_admitted = core.raft.role() == Role::Leader && self.has_caught_up(core);
-        if (is_admitted && !self.has_deleted_many) || core.machine.write_room() == WriteRoom::Ok {
+        if (is_admitted && !self.has_deleted_many) || core.machine.write_state() == WriteState::Ok {
             return false;
         }
 

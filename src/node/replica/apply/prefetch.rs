@@ -23,6 +23,7 @@ use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, FLAG_CONDITIONS, kind};
 use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_engine::{AheadKey, Get, TableVersions};
 use beachdb_env::{JobId, Lane};
+use beachdb_proto::documents::ConditionStats;
 use beachdb_raft::Entry;
 use beachdb_store::history::change_buffer::ChangeBuffer;
 use beachdb_store::txn::decoded::DecodedTxns;
@@ -33,21 +34,6 @@ const JOB_KEYS: usize = 64;
 /// Most keys that wait for a job, and their bytes.
 const WAITING_KEYS: usize = 16_384;
 const WAITING_BYTES: usize = 1 << 20;
-
-/// Counters since start-up, for STATS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct ConditionStats {
-    /// Batches with conditions that were judged.
-    pub judged: u64,
-    /// Of those, the ones that were not applied because a condition did not hold.
-    pub failed: u64,
-    /// Jobs that read the key of at least one condition.
-    pub lookups: u64,
-    /// The keys of conditions in these jobs.
-    pub keys: u64,
-    /// Times that apply waited for such a job.
-    pub waits: u64,
-}
 
 /// A key that waits for a job.
 #[derive(Debug)]

@@ -62,7 +62,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
-use beachdb_engine::WriteRoom;
+use beachdb_engine::WriteState;
 use beachdb_env::{Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::message::Append;
 use beachdb_raft::{Entry, IoId};
@@ -311,7 +311,7 @@ impl Space {
         let cannot_flush = core.machine.read_only_reason().is_some();
         if self.log_full
             || self.data_dir.lost().is_some()
-            || (cannot_flush && core.machine.write_room() != WriteRoom::Ok)
+            || (cannot_flush && core.machine.write_state() != WriteState::Ok)
             || beachdb_base::planted!(FullLeaderRefusesRenewals)
         {
             return false;
@@ -391,9 +391,8 @@ impl Space {
 
     /// Whether `bytes` of further entries can be logged and flushed. The reserve of a small volume
     /// does not cover the largest write.
-    pub fn has_space_for(&self, bytes: u64) -> bool {
-        let needed = self.logged_bytes + 2 * bytes + self.reserve.usual_bytes() / 4;
-        self.reserve.usual_bytes() == 0 || self.free_bytes().is_none_or(|free| free >= needed)
+    pub fn has_space_for(&self, core: &Core, bytes: u64) -> bool {
+        self.free_now(core).is_none_or(|free| free >= PutCost::of(core).space_for(bytes))
     }
 
     /// Whether a follower can log and flush an append that has this `large` entry. If not, it

@@ -7,12 +7,13 @@ use beachdb_base::limits::SLOW_SYNC_NS;
 use beachdb_base::recorder::{Peak, TraceEvent};
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
+use beachdb_proto::documents::PeerCounters;
 use beachdb_raft::message::Body;
 use beachdb_raft::{Action, DurableGroup, Entry, Event, IoId, Message, Persist, Role};
 use beachdb_raft::{LogStore, LogView};
 use beachdb_raft_log::RaftLog;
 use fetch::Durable;
-use outbox::{Outbox, PeerCounters};
+use outbox::Outbox;
 use quorum_path::QuorumPath;
 
 pub mod fetch;
@@ -151,7 +152,7 @@ impl RaftIo {
         }
         let leader = leader.map_or(0, |leader| leader.node.0);
         core.trace.record(now, TraceEvent::RoleChange { term: term.0, role: role.name(), leader });
-        core.tally.elections += u64::from(role == Role::Candidate);
+        core.tally.counts.elections += u64::from(role == Role::Candidate);
         let leads = role == Role::Leader;
         if leads {
             self.leads_since = now;

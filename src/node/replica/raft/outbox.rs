@@ -22,6 +22,7 @@
 
 use crate::Action;
 use beachdb_base::{ReplicaId, Term};
+use beachdb_proto::documents::PeerCounters;
 use beachdb_raft::{IoId, Message};
 use std::collections::VecDeque;
 
@@ -30,25 +31,6 @@ use std::collections::VecDeque;
 const MAX_GATED_MESSAGES: usize = 256;
 /// Messages to all replicas that wait for a sync; above it the oldest is dropped.
 const MAX_GATED_MESSAGES_ALL: usize = 4_096;
-
-/// Messages since start-up, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct PeerCounters {
-    /// Handed to the network.
-    pub sent: u64,
-    /// Taken from the network.
-    pub received: u64,
-    /// Not for this replica: dropped.
-    pub misaddressed: u64,
-    /// From another cluster of the same name: dropped.
-    pub other_cluster: u64,
-    /// Held back for a sync, and not sent because the term moved on.
-    pub dropped_stale: u64,
-    /// Held back for a sync, and not sent because too many waited.
-    pub dropped_full: u64,
-    /// Appends not taken because too much of the log waits to be applied.
-    pub dropped_no_room: u64,
-}
 
 #[derive(Debug)]
 struct Gated {

@@ -33,7 +33,6 @@ use crate::replica::disk::space::Space;
 use crate::replica::jobs::{self, Done};
 use crate::replica::pace::Meter;
 use crate::replica::step::Step;
-use crate::status::ReceiveStatus;
 use crate::{Action, FatalError, Observed};
 use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::MAX_SNAPSHOT_BODY_BYTES;
@@ -41,6 +40,8 @@ use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use beachdb_engine::InstallFault;
 use beachdb_env::{JobId, Lane};
+use beachdb_proto::documents::ReceiveStatus;
+use beachdb_proto::documents::SnapshotReceiveCounters;
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply};
 use beachdb_store::kv::SnapshotSink;
@@ -55,25 +56,6 @@ const SNAPSHOT_QUEUE_BYTES: usize = 16 << 20;
 /// A transfer is abandoned after this many election timeouts without a chunk, to free its space.
 const ABANDON_AFTER_TIMEOUTS: u64 = 60;
 const SPLITTING: &str = "this node is applying a split";
-
-/// Transfers since start-up, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct SnapshotReceiveCounters {
-    /// Begun.
-    pub started: u64,
-    /// Installed.
-    pub installed: u64,
-    /// Refused or failed: no space, a damaged file, an impossible description.
-    pub refused: u64,
-    /// Replaced by another one, or forgotten.
-    pub abandoned: u64,
-    /// Bytes written, over all transfers.
-    pub bytes: u64,
-    /// Bytes that were received again after a loss.
-    pub repeated_bytes: u64,
-    /// Chunks that were damaged, came in the wrong order, or did not fit in the queue.
-    pub dropped_chunks: u64,
-}
 
 /// The sender of a transfer, and its number. The sender's incarnation makes it unique.
 type TransferId = (ReplicaId, u64);

@@ -45,6 +45,7 @@ use beachdb_base::limits::SNAPSHOT_WINDOW_CHUNKS;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::{JobId, Lane};
+use beachdb_proto::documents::SnapshotSendCounters;
 use beachdb_proto::documents::{TransferStatus, WaitingStatus};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotOutcome, SnapshotReply};
@@ -66,23 +67,6 @@ const GIVE_UP_TIMEOUTS: u64 = 20;
 const GIVE_UP_ALIVE_TIMEOUTS: u64 = 300;
 /// The longest backoff after failed transfers, in election timeouts.
 const MAX_BACKOFF_TIMEOUTS: u64 = 8;
-
-/// Transfers since start-up, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct SnapshotSendCounters {
-    /// Begun.
-    pub started: u64,
-    /// Installed by their receiver.
-    pub completed: u64,
-    /// Given up: silence, a refusal, or an unreadable file.
-    pub failed: u64,
-    /// Pieces sent.
-    pub chunks: u64,
-    /// Bytes in them, those that were sent again included.
-    pub bytes: u64,
-    /// Times that a transfer went back after a loss.
-    pub rewinds: u64,
-}
 
 struct Transfer {
     session: u64,

@@ -44,6 +44,8 @@ use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::limits::{RequestMemory, reserve_for_others, reserve_for_small};
 use beachdb_base::trace::StageStats;
 use beachdb_proto as proto;
+use beachdb_proto::documents::QueueStatus;
+use beachdb_proto::documents::RequestCounters;
 use beachdb_proto::{Cause, Refusal};
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 use budget::{Budget, Holder, Part, Priority};
@@ -211,7 +213,7 @@ impl Drop for Reservation {
 /// The reason for a `BUSY` reply: what the request would have waited for. The message of the reply
 /// begins with the name of the reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum BusyReason {
+pub enum BusyReason {
     /// The queue has reached its limit on requests or bytes.
     Queue,
     /// Too many bytes of writes wait for their commit.
@@ -249,65 +251,6 @@ impl BusyReason {
             Self::Output => "output",
         }
     }
-}
-
-/// Refusals with `BUSY`, by `BusyReason`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct BusyCounts([u64; BusyReason::ALL.len()]);
-
-impl BusyCounts {
-    /// Each reason's name and count.
-    pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        BusyReason::ALL.into_iter().map(|reason| (reason.name(), self.0[reason as usize]))
-    }
-}
-
-impl serde::Serialize for BusyCounts {
-    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(self.each())
-    }
-}
-
-/// Counters since start-up, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct RequestCounters {
-    /// Requests admitted.
-    pub admitted: u64,
-    /// Requests answered without an error.
-    pub answered_ok: u64,
-    /// Requests answered with an error, refusals included.
-    pub answered_error: u64,
-    /// Refused because a queue was full or writes stalled.
-    pub busy: u64,
-    /// The same by reason.
-    pub busy_by_reason: BusyCounts,
-    /// Deadlines passed before admission.
-    pub expired_at_admission: u64,
-    /// Deadlines passed in the queue, before propose or before the read.
-    pub expired_in_queue: u64,
-    /// Deadlines passed after propose: the write's effect is unknown to its client.
-    pub expired_after_propose: u64,
-    /// Refused because the disk is full.
-    pub no_space: u64,
-    /// Requests whose connection was closed before the reply.
-    pub abandoned: u64,
-}
-
-/// The present state of the queue, for STATUS.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize)]
-pub struct QueueStatus {
-    /// Requests admitted and not finished.
-    pub requests: u64,
-    /// Their bytes.
-    pub bytes: u64,
-    /// Limit on requests.
-    pub max_requests: u64,
-    /// Limit on bytes.
-    pub max_bytes: u64,
-    /// Requests that were finished per second, recently.
-    pub served_per_s: u64,
-    /// What BUSY would advise now, in ms.
-    pub retry_after_ms: u32,
 }
 
 /// From this number of waiting writes, lagging watches leave time for them.
@@ -355,7 +298,10 @@ impl Admission {
 
             load: Rc::new(RefCell::new(load)),
             stages: StageStats::default(),
-            counters: RequestCounters::default(),
+            counters: RequestCounters {
+                busy_by_reason: BusyReason::ALL.map(|reason| (reason.name().to_owned(), 0)).into(),
+                ..RequestCounters::default()
+            },
             outcomes: Outcomes::default(),
         }
     }
@@ -556,8 +502,7 @@ impl Admission {
         retry_after_ms_min: u32,
         message: impl std::fmt::Display,
     ) -> Refusal {
-        self.counters.busy += 1;
-        self.counters.busy_by_reason.0[reason as usize] += 1;
+        self.count_busy(reason);
 
         let message = format!("{}: {message}", reason.name());
         let error = ErrorReply {
@@ -599,8 +544,12 @@ impl Admission {
         self.outcomes.became_busy(opcode);
         self.counters.answered_ok -= 1;
         self.counters.answered_error += 1;
+        self.count_busy(BusyReason::Output);
+    }
+
+    fn count_busy(&mut self, reason: BusyReason) {
         self.counters.busy += 1;
-        self.counters.busy_by_reason.0[BusyReason::Output as usize] += 1;
+        *self.counters.busy_by_reason.get_mut(reason.name()).expect("all reasons are listed") += 1;
     }
 
     /// Measures the service rate; called every turn.
@@ -855,7 +804,9 @@ mod tests {
             ticket.finish();
         }
         admission.admit(at(3_001), &get(7_006, 3_001, 900)).unwrap();
-        let counts: Vec<_> = admission.counters.busy_by_reason.each().collect();
+        let counts: Vec<_> = BusyReason::ALL
+            .map(|it| (it.name(), admission.counters.busy_by_reason[it.name()]))
+            .into();
         assert_eq!((counts[0], admission.counters.busy), (("queue", 2), 2));
     }
 

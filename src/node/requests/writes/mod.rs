@@ -17,7 +17,7 @@ use crate::replica::session_offset::begins_session;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
 use crate::requests::admission::BusyReason;
 use crate::requests::admission::Claim;
-use crate::requests::admission::{QueueStatus, access};
+use crate::requests::admission::access;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -28,6 +28,7 @@ use crate::requests::txns;
 use beachdb_base::ReplicaId;
 use beachdb_base::txn::Txn;
 use beachdb_proto::Refusal;
+use beachdb_proto::documents::QueueStatus;
 use beachdb_raft::LogStore;
 use beachdb_raft::LogView;
 use beachdb_raft::message::Proposal;
@@ -47,7 +48,7 @@ use beachdb_base::batch::{BatchError, BatchRef, WriteBatch, with_tombstones};
 use beachdb_base::limits::MAX_USERS;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, Term};
-use beachdb_engine::WriteRoom;
+use beachdb_engine::WriteState;
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, Opcode};
 use beachdb_raft::{Entry, ProposeError};
@@ -144,7 +145,7 @@ impl Writes {
             // A stalled follower would answer BUSY, and clients would stay, although the leader
             // accepts writes.
             let forwards = || {
-                cx.replica.machine().write_room() == WriteRoom::Ok
+                cx.replica.machine().write_state() == WriteState::Ok
                     && self.forwarding.forwards(cx, conn, opcode)
             };
             if !leadership::waits_for_leader(cx, opcode) && !forwards() {
@@ -322,7 +323,7 @@ impl Writes {
         for ((index, ticket), batch) in (first.0..).zip(&self.offered).zip(&payloads) {
             share_txn(cx, LogIndex(index), ticket, batch);
         }
-        cx.replica.tally_mut().proposals += payloads.len() as u64;
+        cx.replica.tally_mut().counts.proposals += payloads.len() as u64;
         (!payloads.is_empty()).then_some(payloads)
     }
 

@@ -38,7 +38,7 @@ use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Nanos, ReplicaId, Term};
-use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteRoom};
+use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteState};
 use beachdb_proto as proto;
 use beachdb_proto::Opcode;
 use beachdb_proto::Refusal;
@@ -83,7 +83,7 @@ impl Throttle {
         // All others are refused, so an operator waits for little more than the limit, and the few
         // bytes do no harm in a stall.
         let is_operator = opcode == Opcode::Admin;
-        let is_stalled = cx.replica.machine().write_room() == WriteRoom::Stalled && !is_operator;
+        let is_stalled = cx.replica.machine().write_state() == WriteState::Stalled && !is_operator;
         let may_wait = wait_ns <= MAX_WRITE_STALL_NS || is_operator;
         let is_in_time = may_wait && cx.now.plus(wait_ns) < deadline;
         if !is_stalled && (wait_ns == 0 || is_in_time) {

@@ -38,7 +38,7 @@ fn hold_ends_with_the_progress_of_the_writes() {
     cluster.driver(1).settle();
     assert!(cluster.driver(1).run_lane(Lane::Log));
     cluster.driver(1).settle();
-    assert_eq!(cluster.node(1).status(Nanos(0)).queue.requests, 20);
+    assert_eq!(cluster.node(1).status(Nanos(0)).queue.unwrap().requests, 20);
     assert!(!changes(cluster.reply(1, watch)).0.is_empty());
 }
 

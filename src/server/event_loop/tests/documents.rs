@@ -1,29 +1,29 @@
 //! Compares the readers' types in [`beachdb_proto::documents`] with what a node writes. The
-//! writers' types fill in the fields that a healthy single node leaves empty.
+//! tests fill in the fields that a healthy single node leaves empty.
 
 use super::{PATIENT, Running, hear_all, send};
 use crate::clients::caller::Caller;
 use crate::clients::refused_clients::{Cause, RefusedClients};
 use crate::clients::request_records::{RequestRecord, RequestRecords};
-use crate::config;
 use crate::observation::limit_hits::{Limit, LimitHits};
 use beachdb_base::ReplicaId;
 use beachdb_base::access::{
     AccessChange, AccessEntry, Rights, RoleChange, RoleStep, RosterChange, RosterStep, Secret, User,
 };
 use beachdb_base::region::KeyRange;
-use beachdb_node::{Action, CutReason, CutStatus, ReplicasStatus, RivalStatus};
+use beachdb_node::Action;
 use beachdb_proto::AdminRequest;
 use beachdb_proto::{Command, Description, Operation, Reply, Subject};
+use serde::Deserialize;
 
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, NodeId, SequenceNumber};
 use beachdb_engine::compaction::Reason;
-use beachdb_engine::{EngineStats, RunningCompaction, ScrubReport, Work};
+use beachdb_engine::{EngineStats, RunningCompaction, Work};
 use beachdb_env::sim;
 use beachdb_node::testing::Driver;
-use beachdb_node::{self as node, Node, NodeConfig, Origin};
+use beachdb_node::{Node, NodeConfig, Origin};
 use beachdb_proto::{MonitorRequest, Opcode, Request, Response, TraceRequest, documents};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -87,23 +87,6 @@ fn single_node() -> Driver {
     driver
 }
 
-/// The STATUS of a node whose other member is silent.
-fn cut_off_status() -> Value {
-    let (env, sim) = sim::env(1);
-    let voters = [3, 4].map(|node| ReplicaId { node: NodeId(node), incarnation: 7 });
-    let bootstrap = node::Bootstrap::Members(beachdb_base::Membership::of_voters(voters));
-    let config = NodeConfig {
-        bootstrap,
-        watches_health: true,
-        moves_leader: true,
-        ..NodeConfig::new("data", "beach", NodeId(3), 7)
-    };
-    let mut driver = Driver::new(Node::open(config, env).unwrap(), &sim);
-    driver.node.note_stand_still(Nanos::ZERO);
-    (0..10).for_each(|_| driver.pass(200));
-    json!(driver.node.status(NOW))
-}
-
 #[test]
 #[ignore = "long"]
 fn descriptions_equal_the_documents() {
@@ -164,17 +147,12 @@ fn descriptions_equal_the_documents() {
     assert!(it.alarms.is_empty() && status.get("alarms").is_none());
     assert_eq!(it.memtable_bytes, status["memory"]["memtable_bytes"]);
 
-    let (Description::Stats { table_bytes, spare_bytes, .. }, stats) = describe(Subject::Stats)
-    else {
-        panic!()
-    };
-    assert_eq!(table_bytes, stats["engine"]["table_bytes"]);
-    assert!(spare_bytes.is_some_and(|bytes| bytes > 0));
+    assert_eq!(it.table_bytes, describe(Subject::Stats).1["engine"]["table_bytes"]);
+    assert!(it.spare_bytes.is_some_and(|bytes| bytes > 0));
 
     let (Description::Members(list), members) = describe(Subject::Members) else { panic!() };
-    assert_eq!(list.members[0].replica.node.0, members["members"][0]["node"]);
-    assert_eq!(json!(list.roster[0].planned_at), members["roster"][0]["planned_at"]);
-    assert!(list.roster[0].will_vote && list.is_committed == members["committed"]);
+    assert_eq!(json!(list), members);
+    assert!(list.roster[0].will_vote());
 
     let (Description::Users(list), users) = describe(Subject::Users) else { panic!() };
     assert_eq!(list.users[0].name, users["users"][0]["name"]);
@@ -182,95 +160,10 @@ fn descriptions_equal_the_documents() {
     assert_eq!(list.roles[&list.users[0].roles[0]].len(), 1);
 }
 
-fn follower(member: &node::MemberStatus) -> node::MemberStatus {
-    let progress = node::ProgressStatus {
-        state: "replicate".into(),
-        matched: 1,
-        next: 2,
-        in_flight: 0,
-        caught_up: true,
-        recent: true,
-    };
-    node::MemberStatus { progress: Some(progress), ..member.clone() }
-}
-
 #[test]
 #[ignore = "long"]
-fn status_fields_are_written() {
-    let healthy = single_node().node.status(NOW);
-    let why = || Some("a reason".to_owned());
-    let (_, given) = config::tests::read(["beachd"]).unwrap();
-    let config = given.load(&sim::env(1).1.disk).unwrap();
-    let waiting = node::WaitingStatus { to: 2, failures: 1, reason: why(), retry_ms: 5 };
-    let sending = node::TransferStatus { to: 2, index: 1, bytes: 9, acked: 4, bytes_per_s: 2 };
-    let checkpoint = node::CheckpointStatus {
-        dir: "/backup".to_owned(),
-        state: "done",
-        error: None,
-        applied: Some(1),
-        last_seq: Some(1),
-        done_bytes: 9,
-        bytes: 9,
-        ms: 1,
-    };
-    let report = ScrubReport { faults: Vec::from_iter(why()), ..ScrubReport::default() };
-    let link = node::LinkStatus {
-        incarnation: Some("ab".to_owned()),
-        connected_ms: Some(1),
-        last_heard_ms: Some(1),
-        round_trip_us: Some(1),
-        last_error: why(),
-        ..Default::default()
-    };
-    let troubled = node::Status {
-        region: Some(2),
-        formed_ms: Some(5),
-        not_ready_reason: why(),
-        members: vec![follower(&healthy.members[0])],
-        snapshots: node::SnapshotStatus {
-            sending: vec![sending],
-            waiting: vec![waiting.clone()],
-            ..healthy.snapshots.clone()
-        },
-        links: vec![link],
-        read_only: why(),
-        alarms: vec![1],
-        disk_free_bytes: Some(1),
-        disk_total_bytes: Some(2),
-        data_dir_lost: why(),
-        wall_ms: Some(1),
-        boot_id: Some("ab".to_owned()),
-        certificates_not_after_s: [("client", 1), ("peer", 2)].into(),
-        settings: config.status(),
-        checkpoint: Some(checkpoint),
-        verify: Some(node::VerifyStatus { done: true, rate: Some(1), ms: 1, report }),
-        read_fault: why(),
-        history_cut: Some(CutStatus { reason: CutReason::DiskSpace, before_seq: 1, ago_ms: 1 }),
-        ..healthy.clone()
-    };
-    let mut split = json!(healthy);
-    split["rivals"] = json!([RivalStatus { peer_address: "a:1".to_owned(), cluster_uid: why() }]);
-    split["replicas"] = json!(ReplicasStatus { differs_from: vec![2], outliers: vec![2] });
-    assert_reads::<documents::Status>(&[json!(healthy), json!(troubled), split, cut_off_status()]);
-    // STATUS has these as a `Document`, whose JSON does not show the fields of its type.
-    assert_reads::<documents::WaitingStatus>(&[json!(waiting)]);
-    assert_reads::<documents::Verify>(&[json!(troubled.verify)]);
-}
-
-#[test]
-#[ignore = "long"]
-fn members_fields_are_written() {
-    let mut members = single_node().node.members();
-    members.transfer_target = Some(3);
-    members.members.push(follower(&members.members[0]));
-    assert_reads::<documents::MembersStatus>(&[json!(members)]);
-}
-
-#[test]
-#[ignore = "long"]
-fn stats_fields_are_written() {
-    let mut idle = single_node().node.stats(NOW);
-    idle.stages.retain(|_, stage| !stage.buckets.is_empty());
+fn engine_fields_are_written() {
+    let idle = single_node().node.stats(NOW).engine;
     let reason = Some(Reason::Score);
     let running = RunningCompaction {
         reason,
@@ -295,9 +188,7 @@ fn stats_fields_are_written() {
         tombstones_dropped: 0,
         ms: 1,
     };
-    let mut busy = idle.clone();
-    busy.recent.syncing_ms = Some(1);
-    busy.engine = json!(EngineStats {
+    let busy = json!(EngineStats {
         compaction: Some(running),
         unreadable_tables: vec![(7, "an error".to_owned())],
         write_amp: Some(1.5),
@@ -307,32 +198,15 @@ fn stats_fields_are_written() {
         read_only: Some("a reason".to_owned()),
         ..EngineStats::default()
     });
-    assert_reads::<documents::Stats>(&[json!(idle), json!(busy)]);
+    assert_reads::<documents::Engine>(&[json!(idle), busy]);
 }
 
 #[test]
-fn users_fields_are_written() {
-    let user = node::UserStatus {
-        name: "app".to_owned(),
-        admin: false,
-        token: true,
-        certificate: Some("app".to_owned()),
-        grants: vec![node::GrantStatus { prefix: "a".to_owned(), read: true, write: false }],
-        roles: vec!["reader".to_owned()],
-        token_id: Some(7),
-        works_in_etcd: Some(false),
-    };
-    let permission =
-        node::PermissionStatus { start: "a".into(), end: "b".into(), read: true, write: false };
-    let users = node::UsersStatus {
-        schema: 1,
-        node: 3,
-        required: true,
-        required_here: true,
-        users: vec![user],
-        roles: vec![node::RoleStatus { name: "reader".to_owned(), permissions: vec![permission] }],
-    };
-    assert_reads::<documents::UsersStatus>(&[json!(users)]);
+fn status_and_stats_read_back_as_they_are_written() {
+    let node = single_node().node;
+    let (status, stats) = (json!(node.status(NOW)), json!(node.stats(NOW)));
+    assert_eq!(json!(documents::Status::deserialize(&status).unwrap()), status);
+    assert_eq!(json!(documents::Stats::<Value>::deserialize(&stats).unwrap()), stats);
 }
 
 #[test]

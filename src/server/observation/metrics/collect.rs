@@ -3,45 +3,51 @@
 use super::{BOUNDS, Label, Metric, Scrape, seconds};
 use beachdb_base::trace::Stage;
 use beachdb_engine::EngineStats;
-use beachdb_node::{Figures, RequestCounters, SnapshotStatus};
+use beachdb_node::{BusyReason, EngineReport, Node};
+use beachdb_proto::documents::{RequestCounters, Snapshots, Stats, Status, Tally};
+use beachdb_raft::LogStore;
 use beachdb_raft::Role;
 
 /// Adds all figures of the node.
-pub fn node_metrics(out: &mut Scrape, figures: &Figures<'_>) {
-    out.set(Metric::Ready, figures.ready.into());
-    out.set(Metric::ReadOnly, figures.read_only.into());
-    out.set(Metric::ReadFault, figures.read_fault.into());
-    out.set(Metric::DataDirLost, figures.data_dir_lost.into());
-    if let Some(free) = figures.disk_free_bytes {
+pub fn node_metrics(out: &mut Scrape, node: &Node, status: &Status, stats: &Stats<EngineReport>) {
+    out.set(Metric::Ready, status.ready.into());
+    out.set(Metric::ReadOnly, node.refuses_puts().into());
+    out.set(Metric::ReadFault, status.read_fault.is_some().into());
+    out.set(Metric::DataDirLost, status.data_dir_lost.is_some().into());
+    if let Some(free) = status.disk_free_bytes {
         out.set(Metric::DiskFree, free);
     }
-    for (port, not_after_s) in figures.certificates {
-        out.of(Metric::CertificateNotAfter, *port, *not_after_s);
+    for (port, not_after_s) in status.certificates_not_after_s.by_port() {
+        out.of(Metric::CertificateNotAfter, port, not_after_s);
     }
-    raft(out, figures);
-    log(out, figures);
-    requests(out, &figures.requests);
-    for (opcode, outcome, count) in figures.outcomes.iter() {
+
+    out.set(Metric::Leases, stats.leases.live);
+    if let (Some(tally), Some(counters)) = (&stats.tally, &stats.requests) {
+        raft(out, node, tally);
+        log(out, node, tally);
+        requests(out, counters);
+    }
+    for (opcode, outcome, count) in node.outcomes().iter() {
         out.of_both(Metric::Requests, (opcode.into(), outcome.into()), count);
     }
-    out.set(Metric::QueueRequests, figures.queue.requests);
-    out.set(Metric::QueueBytes, figures.queue.bytes);
+    out.set(Metric::QueueRequests, stats.queue.requests);
+    out.set(Metric::QueueBytes, stats.queue.bytes);
     for stage in Stage::ALL {
         let label = Some(Label::Word(stage.name()));
-        let counts = figures.stages.split(stage, &BOUNDS);
-        out.histogram(Metric::StageTime, label, counts, figures.stages.sum_ns(stage));
+        let counts = node.stages().split(stage, &BOUNDS);
+        out.histogram(Metric::StageTime, label, counts, node.stages().sum_ns(stage));
     }
-    snapshots(out, &figures.snapshots);
-    if let Some(engine) = &figures.engine {
-        let held = engine.snapshots + engine.file_snapshots;
-        out.set(Metric::HeldSnapshots, held.max(figures.wire_snapshots as u64));
-        tree(out, engine);
-        reads(out, engine);
-    }
+    snapshots(out, &status.snapshots);
+
+    let engine = &stats.engine.stats;
+    let held = engine.snapshots + engine.file_snapshots;
+    out.set(Metric::HeldSnapshots, held.max(stats.reads.wire_snapshots));
+    tree(out, engine);
+    reads(out, engine);
 }
 
-fn raft(out: &mut Scrape, figures: &Figures<'_>) {
-    let raft = &figures.raft;
+fn raft(out: &mut Scrape, node: &Node, tally: &Tally) {
+    let (raft, voters) = (node.raft().status(), node.raft().membership().voter_count());
     out.set(Metric::Leader, (raft.role == Role::Leader).into());
     out.set(Metric::LeaderNode, raft.leader.map_or(0, |leader| leader.node.0));
     for role in [Role::Follower, Role::PreCandidate, Role::Candidate, Role::Leader] {
@@ -49,14 +55,13 @@ fn raft(out: &mut Scrape, figures: &Figures<'_>) {
     }
     out.set(Metric::Term, raft.term.0);
     out.set(Metric::CommitIndex, raft.commit.0);
-    out.set(Metric::AppliedIndex, figures.applied.0);
+    out.set(Metric::AppliedIndex, node.applied().0);
     out.set(Metric::LastIndex, raft.last.0.0);
-    out.set(Metric::LastSequence, figures.last_seq.0);
-    out.set(Metric::Leases, figures.leases);
-    out.set(Metric::Voters, figures.voters as u64);
+    out.set(Metric::LastSequence, node.last_seq().0);
+    out.set(Metric::Voters, voters as u64);
     if raft.role == Role::Leader {
         let answering = 1 + raft.followers.iter().filter(|f| f.voter && f.recent).count();
-        let majority = figures.voters / 2 + 1;
+        let majority = voters / 2 + 1;
         out.set(Metric::FailuresTolerated, answering.saturating_sub(majority) as u64);
         for follower in &raft.followers {
             let node = follower.replica.node.0;
@@ -64,26 +69,27 @@ fn raft(out: &mut Scrape, figures: &Figures<'_>) {
             out.of(Metric::FollowerRecent, node, follower.recent.into());
         }
     }
-    out.set(Metric::Elections, figures.tally.elections);
-    out.set(Metric::LeaderChanges, figures.tally.leader_changes);
-    out.set(Metric::Proposals, figures.tally.proposals);
-    out.set(Metric::HistoryCuts, figures.history_cuts);
-    out.set(Metric::StoodStill, figures.tally.stood_still);
+    out.set(Metric::Elections, tally.elections);
+    out.set(Metric::LeaderChanges, tally.leader_changes);
+    out.set(Metric::Proposals, tally.proposals);
+    out.set(Metric::HistoryCuts, node.history_cuts());
+    out.set(Metric::StoodStill, tally.stood_still);
 }
 
-fn log(out: &mut Scrape, figures: &Figures<'_>) {
-    out.set(Metric::LogSegments, figures.log.segments);
-    out.set(Metric::LogLive, figures.log.live_bytes);
-    out.set(Metric::LogMemory, figures.log.memory_bytes);
-    out.set(Metric::LogSyncs, figures.log.syncs);
-    out.set(Metric::LogWritten, figures.tally.log_written_bytes);
-    let syncs = figures.stages.split(Stage::Sync, &BOUNDS);
-    out.histogram(Metric::LogSyncTime, None, syncs, figures.stages.sum_ns(Stage::Sync));
+fn log(out: &mut Scrape, node: &Node, tally: &Tally) {
+    let log = node.log().stats();
+    out.set(Metric::LogSegments, log.segments);
+    out.set(Metric::LogLive, log.live_bytes);
+    out.set(Metric::LogMemory, log.memory_bytes);
+    out.set(Metric::LogSyncs, log.syncs);
+    out.set(Metric::LogWritten, tally.log_written_bytes);
+    let syncs = node.stages().split(Stage::Sync, &BOUNDS);
+    out.histogram(Metric::LogSyncTime, None, syncs, node.stages().sum_ns(Stage::Sync));
 }
 
 fn requests(out: &mut Scrape, requests: &RequestCounters) {
-    for (reason, count) in requests.busy_by_reason.each() {
-        out.of(Metric::Busy, reason, count);
+    for reason in BusyReason::ALL.map(BusyReason::name) {
+        out.of(Metric::Busy, reason, requests.busy_by_reason[reason]);
     }
     out.of(Metric::Expired, "admission", requests.expired_at_admission);
     out.of(Metric::Expired, "queue", requests.expired_in_queue);
@@ -91,7 +97,7 @@ fn requests(out: &mut Scrape, requests: &RequestCounters) {
     out.set(Metric::Abandoned, requests.abandoned);
 }
 
-fn snapshots(out: &mut Scrape, s: &SnapshotStatus) {
+fn snapshots(out: &mut Scrape, s: &Snapshots) {
     out.set(Metric::SnapshotsSending, s.sending.len() as u64);
     out.set(Metric::SnapshotsWaiting, s.waiting.len() as u64);
     out.set(Metric::SnapshotSendRate, s.sending.iter().map(|t| t.bytes_per_s).sum());

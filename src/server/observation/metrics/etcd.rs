@@ -3,11 +3,11 @@
 use super::{BOUNDS, Durations, Info, Kind, Label, LabelValue, Sample, Scrape, TABLE, Value};
 use beachdb_base::NodeId;
 use beachdb_base::trace::Stage;
-use beachdb_base::usage::KeyCounts;
 use beachdb_etcd::{CallObserver, Code, GrpcMethod};
 use beachdb_etcd::{Version, WatchFigure};
-use beachdb_node::Figures;
-use beachdb_raft::{Raft, Role};
+use beachdb_node::{EngineReport, Node};
+use beachdb_proto::documents::{Stats, Status};
+use beachdb_raft::Role;
 use std::cell::{Cell, RefCell, RefMut};
 
 macro_rules! table {
@@ -107,23 +107,41 @@ const fn word(word: &'static str) -> LabelValue {
     LabelValue::Plain(Label::Word(word))
 }
 
-/// Adds the figures of the node. It refuses puts if less than `reserve_bytes` are free.
-pub fn add_node(out: &mut Scrape, figures: &Figures<'_>, reserve_bytes: u64, version: Version) {
+/// Adds the figures of the node.
+pub fn add_node(
+    out: &mut Scrape,
+    node: &Node,
+    status: &Status,
+    stats: &Stats<EngineReport>,
+    version: Version,
+) {
     let mut set = |metric, value| add(out, metric, &[], Value::Whole(value));
-    set(EtcdMetric::HasLeader, figures.raft.leader.is_some().into());
-    set(EtcdMetric::IsLeader, (figures.raft.role == Role::Leader).into());
-    set(EtcdMetric::LeaderChanges, figures.tally.leader_changes);
-    set(EtcdMetric::ProposalsCommitted, figures.raft.commit.0);
-    set(EtcdMetric::ProposalsApplied, figures.applied.0);
-    set(EtcdMetric::ProposalsPending, figures.raft.last.0.0.saturating_sub(figures.applied.0));
-    if let Some(engine) = &figures.engine {
-        let size = engine.table_bytes + engine.memtable_bytes + engine.frozen_bytes;
-        set(EtcdMetric::Size, size);
-        set(EtcdMetric::SizeInUse, size);
-        if let Some(free) = figures.disk_free_bytes {
-            set(EtcdMetric::Quota, size + free.saturating_sub(reserve_bytes));
-        }
+    let (raft, applied) = (node.raft().status(), node.applied().0);
+    set(EtcdMetric::HasLeader, raft.leader.is_some().into());
+    set(EtcdMetric::IsLeader, (raft.role == Role::Leader).into());
+    if let Some(tally) = stats.tally {
+        set(EtcdMetric::LeaderChanges, tally.leader_changes);
     }
+    set(EtcdMetric::ProposalsCommitted, raft.commit.0);
+    set(EtcdMetric::ProposalsApplied, applied);
+    set(EtcdMetric::ProposalsPending, raft.last.0.0.saturating_sub(applied));
+    set(EtcdMetric::LateHeartbeats, node.raft().late_heartbeats());
+
+    let keys = node.key_counts();
+    set(EtcdMetric::Keys, keys.keys);
+    set(EtcdMetric::Puts, keys.puts);
+    set(EtcdMetric::Deletes, keys.deletes);
+
+    let engine = &stats.engine.stats;
+    let size = engine.table_bytes + engine.memtable_bytes + engine.frozen_bytes;
+    set(EtcdMetric::Size, size);
+    set(EtcdMetric::SizeInUse, size);
+    if let Some(free) = status.disk_free_bytes {
+        // The node refuses puts if less than the reserve is free.
+        set(EtcdMetric::Quota, size + free.saturating_sub(node.config().reserve_bytes));
+    }
+
+    add(out, EtcdMetric::ServerId, &[LabelValue::Hex(node.replica().node.0)], Value::Whole(1));
     add(out, EtcdMetric::Version, &[LabelValue::Version(version)], Value::Whole(1));
     add(
         out,
@@ -131,21 +149,11 @@ pub fn add_node(out: &mut Scrape, figures: &Figures<'_>, reserve_bytes: u64, ver
         &[LabelValue::Release(version.release())],
         Value::Whole(1),
     );
-    let slow = figures.stages.split(Stage::Apply, &[SLOW_APPLY_NS])[1];
+    let slow = node.stages().split(Stage::Apply, &[SLOW_APPLY_NS])[1];
     add(out, EtcdMetric::SlowApplies, &[], Value::Whole(slow));
-    let counts = figures.stages.split(Stage::Sync, &BOUNDS);
-    let sum_ns = figures.stages.sum_ns(Stage::Sync);
+    let counts = node.stages().split(Stage::Sync, &BOUNDS);
+    let sum_ns = node.stages().sum_ns(Stage::Sync);
     add(out, EtcdMetric::LogSyncTime, &[], Value::Buckets { counts, sum_ns });
-}
-
-/// Adds the figures that [`Figures`] lacks.
-pub fn add_replica(out: &mut Scrape, raft: &Raft, keys: KeyCounts) {
-    add(out, EtcdMetric::ServerId, &[LabelValue::Hex(raft.id().node.0)], Value::Whole(1));
-    let mut set = |metric, value| add(out, metric, &[], Value::Whole(value));
-    set(EtcdMetric::LateHeartbeats, raft.late_heartbeats());
-    set(EtcdMetric::Keys, keys.keys);
-    set(EtcdMetric::Puts, keys.puts);
-    set(EtcdMetric::Deletes, keys.deletes);
 }
 
 pub fn add_virtual_memory(out: &mut Scrape, bytes: u64) {

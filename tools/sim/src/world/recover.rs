@@ -43,7 +43,7 @@ pub fn recover_directory(
     run_offline(disk, random, 2, |random| {
         let fresh = (random.next_u64() | 1, ClusterUid::drawn(random.next_u64()));
         let recovery = Recovery::prepare(env, dir, fresh, &NewCluster::default())?;
-        recovery.with_descent().with_max_sessions(max_sessions).carry_out()
+        recovery.with_lineage().with_max_sessions(max_sessions).carry_out()
     })
 }
 

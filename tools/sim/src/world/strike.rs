@@ -22,7 +22,7 @@ pub(super) enum Undo {
     /// The links of a machine begin to keep their packets.
     Clog { slot: usize, until: Nanos },
     /// The disk has room again.
-    Room { slot: usize },
+    FreeSpace { slot: usize },
     /// A damaged node is restarted, so that it sees the damage, or is rebuilt.
     Rot { slot: usize, replica: ReplicaId, rebuilds: bool },
     /// The operator looks again whether a node can be recovered.
@@ -171,7 +171,7 @@ impl World {
                 machine.disk.set_capacity(Some(machine.disk.used_bytes() + spare_bytes));
                 // A job that has failed may be reported a moment later.
                 machine.faults.full_until = self.now.plus(Nanos::from_millis(ms + 100).0);
-                self.after_ms(ms, What::Undo(Undo::Room { slot }));
+                self.after_ms(ms, What::Undo(Undo::FreeSpace { slot }));
             }
             _ => {}
         }
@@ -189,7 +189,7 @@ impl World {
                     self.tcp.borrow_mut().paths.clog(from, to, until);
                 }
             }
-            Undo::Room { slot } => self.machines[slot].disk.set_capacity(None),
+            Undo::FreeSpace { slot } => self.machines[slot].disk.set_capacity(None),
             Undo::Rot { slot, replica, rebuilds } => self.treat_rot(slot, replica, rebuilds)?,
             Undo::Recover { slot, looks } => self.recover(slot, looks)?,
         }

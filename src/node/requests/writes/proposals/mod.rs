@@ -224,7 +224,7 @@ impl Proposals {
         if let Some(Placement { first, .. }) = placement {
             let last = LogIndex(first.0 + load.batches as u64 - 1);
             reply.first = first;
-            cx.replica.tally_mut().proposals += load.batches as u64;
+            cx.replica.tally_mut().counts.proposals += load.batches as u64;
             self.unapplied.push_back((last, load));
             if decision.changes_users {
                 self.last_user_change = last;

@@ -92,7 +92,7 @@ impl World {
             slot + 1,
             REFUSAL_NS / 1_000_000_000,
             status.read_only.unwrap_or_default(),
-            status.log.live_bytes,
+            status.log.map_or(0, |log| log.live_bytes),
             node.engine().snapshot_bytes(),
             self.describe()
         );

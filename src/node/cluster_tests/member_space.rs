@@ -1,7 +1,7 @@
 //! A leader with much space, and followers with little.
 
 use super::*;
-use beachdb_proto::{Pulse, Room};
+use beachdb_proto::{FreeSpace, Pulse};
 
 const MIB: u64 = 1 << 20;
 
@@ -128,7 +128,7 @@ fn report(
     timeout_ms: u64,
 ) {
     let pulse = Pulse {
-        room: bytes.map(|bytes| Room { bytes, wanted_bytes: u64::MAX }),
+        free_space: bytes.map(|bytes| FreeSpace { bytes, wanted_bytes: u64::MAX }),
         election_timeout_ns: Some(Nanos::from_millis(timeout_ms).0),
         ..Pulse::default()
     };
