@@ -90,7 +90,7 @@ impl<S, R> Executor<S, R> {
         self.running
     }
 
-    /// Its state.
+    /// The state of the task that is being polled.
     pub fn running(&mut self) -> &mut S {
         &mut self.tasks[self.running].state
     }

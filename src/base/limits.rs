@@ -178,8 +178,8 @@ pub const READ_TURN_BYTES: usize = 4 << 20;
 pub const SMALL_READ_BYTES: usize = 16 << 10;
 /// Entries that one scan slice looks at before it yields, live or not.
 pub const SCAN_SLICE_STEPS: usize = 4_096;
-/// Most bytes that scans, multi-gets, and the reads of transactions reserve for their results. The
-/// others wait for their first slice, at most until their deadline.
+/// Most bytes that scans, multi-gets, and the reads of transactions reserve for their results.
+/// Further reads wait for their first slice, at most until their deadline.
 pub(crate) const MAX_RESULT_BYTES: usize = 448 << 20;
 /// Most snapshots for scans of several pages over the network. For one more, the snapshot that was
 /// unused the longest is released, as after [`WIRE_SNAPSHOT_TTL_MS`].

@@ -78,7 +78,7 @@ impl Jobs {
     pub fn output_of(&self, completion: Completion) -> Result<Output, Completion> {
         match completion.output.downcast::<Finished>() {
             Ok(done) if Arc::ptr_eq(&done.first_failure, &self.first_failure) => Ok(done.output),
-            // An earlier engine on the same lanes has left this result, which must not count.
+            // This result is from an earlier engine on the same lanes, so it is ignored.
             Ok(_) => Ok(Output::Released),
             Err(output) => Err(Completion { output, ..completion }),
         }

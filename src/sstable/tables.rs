@@ -79,7 +79,7 @@ pub struct TableCacheStats {
     pub max_open: u64,
     /// Sstables opened.
     pub opened: u64,
-    /// Sstables closed for others.
+    /// Sstables that were closed so that others could be opened.
     pub closed: u64,
 }
 

@@ -244,7 +244,7 @@ impl Walk {
         self.find(self.steps)
     }
 
-    /// Goes on after [`StepEnd::Limit`].
+    /// Continues after [`StepEnd::Limit`].
     pub fn go_on(&mut self) -> Result<StepEnd, EngineError> {
         self.find(self.most_steps)
     }

@@ -543,7 +543,7 @@ pub(super) fn wait_out(rig: &mut Rig) {
 fn a_disk_without_space_for_any_compaction_makes_it_wait_and_not_spin() {
     let mut rig = tiny_rig(1);
     workload(&mut rig).unwrap();
-    // Each sstable keeps live keys. An sstable without any would go without space.
+    // Each sstable keeps live keys. Dropping an sstable without any would need no space.
     for first in 0..3 {
         write_each(&mut rig, (first..40).step_by(3).map(|i| format!("key{i:03}")), Some("w"));
         rig.engine.start_flush();

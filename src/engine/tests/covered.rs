@@ -161,7 +161,7 @@ fn a_damaged_table_can_be_got_rid_of_by_deleting_its_range() {
 #[test]
 fn a_range_delete_brings_space_back_on_a_disk_that_has_none_for_a_compaction() {
     let mut rig = filled(6);
-    // Each sstable keeps live keys. An sstable without any would go without space.
+    // Each sstable keeps live keys. Dropping an sstable without any would need no space.
     for first in 0..3 {
         write(&mut rig, (first..KEYS).step_by(4), "w");
     }

@@ -12,7 +12,7 @@
 //! - A request with two lengths is refused, because a proxy may have used the other one.
 //! - An [`Invalid`] request is the last one, because the start of the next one cannot be found.
 //!
-//! The caller words the reply to an invalid request, and enforces the timeouts.
+//! The caller writes the reply to an invalid request, and enforces the timeouts.
 
 use bytes::{Buf, BytesMut};
 use httparse::{EMPTY_HEADER, Header, Status};

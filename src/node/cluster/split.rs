@@ -102,7 +102,7 @@ async fn check_data(ticket: Ticket, key: Vec<u8>, leads: bool) -> Result<(), Ref
 
 /// Refuses a split if a transaction has last written a key from `start` on.
 async fn search_txn_keys(ticket: &Slot, start: &[u8], snapshot: Snapshot) -> Result<(), Refusal> {
-    // An empty end is after all keys.
+    // An empty end sorts after all keys.
     let mut end = with(|cx| cx.replica.rows().regions().range().end.clone());
     let mut limit = MAX_SCAN_ENTRIES;
     loop {

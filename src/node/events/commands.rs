@@ -1,4 +1,4 @@
-//! The way of a client's command into the node: its rights, its admission, and its owner.
+//! Authorizes a client's command, and answers it or passes it to the feature that admits it.
 
 use super::{Node, lost_directory, report};
 use crate::Action;
@@ -14,7 +14,7 @@ use beachdb_proto::{Refusal, Reply, Response};
 use std::rc::Rc;
 
 impl Node {
-    /// Handles a command of the connection `conn`, and appends what follows to `out`.
+    /// Handles a command of the connection `conn`, and appends the resulting actions to `out`.
     pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Action>) {
         self.step(now, out, |node| {
             let user = node.cx.identify(conn, command.user);

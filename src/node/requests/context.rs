@@ -60,7 +60,7 @@ pub(crate) struct Context {
     pub tasks: Tasks,
     /// The tasks that are polled at the end of every turn.
     pub sleeping: Vec<TaskId>,
-    /// The earliest time in a call of [`Context::wake_at`].
+    /// The earliest time that was passed to [`Context::wake_at`].
     pub wakeup: Nanos,
     pub gates: Gates,
     pub disk: DiskReads,
@@ -127,8 +127,8 @@ impl Context {
         }
     }
 
-    /// Asks for a turn at this time. The request holds until the end of the next turn, so a task or
-    /// a feature of the cluster repeats it in each turn until its time has come.
+    /// Asks for a turn at this time. The wakeup is valid only until the end of the next turn, so a
+    /// task or a feature of the cluster asks again in each turn until that time.
     pub fn wake_at(&mut self, at: Nanos) {
         self.wakeup = self.wakeup.min(at);
     }

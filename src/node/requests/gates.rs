@@ -1,6 +1,6 @@
 //! [`Gate`]: where a long read waits for the memory of its result, and then for its turns.
 //!
-//! A read that finds no memory in the [budget](super::admission) waits in a [`FairQueue`], where it
+//! If the [budget](super::admission) lacks memory, a read waits in a [`FairQueue`], where it
 //! holds no results. The reads that have entered take turns. Each gate may do about
 //! [`READ_TURN_BYTES`] of work in a turn, so that a long read delays no other request. What is left
 //! waits for the next turn, which begins at once.
@@ -44,8 +44,8 @@ impl Gate {
     const ALL: [Self; 5] =
         [Self::SmallTxns, Self::Txns, Self::MultiGets, Self::Listings, Self::Scans];
 
-    /// The memory that a read reserves when it enters. An estimate is no bound, because it ignores
-    /// compression. A multi-get instead reserves what it finds in its first step.
+    /// The memory that a read reserves when it enters. The size estimate is not an upper bound,
+    /// because it ignores compression. A multi-get reserves what it finds in its first step.
     const fn result_bytes(self) -> usize {
         if matches!(self, Self::MultiGets) { 0 } else { MAX_MULTI_GET_BYTES }
     }
@@ -198,7 +198,7 @@ pub(super) fn begin_pass(cx: &mut Context) {
 }
 
 /// Lets the reads continue while their gates have budget left. A new read and a running one
-/// alternate, also from one turn to the next.
+/// alternate, even from one turn to the next.
 pub(super) fn run(cx: &mut Context) {
     if cx.tasks.is_empty() {
         return;

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - A put is refused only if a voter has recently reported too little space, and the voters with
 //!   space do not form a majority. Silence alone causes no refusal.
-//! - A member whose pulse has no `Room` counts as having enough.
+//! - A member whose pulse does not report its free space counts as having enough.
 //! - Each pulse replaces the sender's last report, so a refusal ends with its cause.
 
 use crate::replica::Replica;

@@ -399,7 +399,7 @@ pub struct MemoryStatus {
     pub memtable_bytes: u64,
 }
 
-/// The last time that the node has dropped history earlier than it should.
+/// The last time that the node dropped history early.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct HistoryCut {

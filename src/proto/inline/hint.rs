@@ -115,7 +115,7 @@ mod tests {
         let hint = "--prefix is an option of beachctl; type SCAN user/ user0";
         assert_eq!(found_nothing("SCAN --prefix user/"), format!("{end} hint=\"{hint}\"\n"));
         assert!(found_nothing("SCAN --keys-only").contains("try HELP SCAN"));
-        // As released.
+        // These lines get no hint, as in the released protocol.
         for line in ["SCAN", "SCAN a b", "SCAN --a --b", "SCAN prefix"] {
             assert_eq!(found_nothing(line), format!("{end}\n"), "{line}");
         }

@@ -25,7 +25,7 @@ pub trait Service {
         self.node()
     }
 
-    /// Handles a command of the connection `conn`, and appends what follows to `actions`.
+    /// Handles a command of the connection `conn`, and appends its actions to `actions`.
     fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, actions: &mut Vec<Action>) {
         self.node_mut().submit(now, conn, command, actions);
     }

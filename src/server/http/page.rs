@@ -47,7 +47,7 @@ pub struct Responder {
 
 #[derive(Debug)]
 struct OpenRequest {
-    /// As of the arrival of the head, because no page depends on a body.
+    /// It is chosen when the head arrives, because no page depends on a body.
     page: Page,
     is_get: bool,
     asks_keep_alive: bool,

@@ -33,7 +33,7 @@ pub(super) enum Part {
     Results,
 }
 
-/// Who shares a part with the others.
+/// The owner of a share in a part.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Holder {
     User(UserId),

@@ -131,7 +131,7 @@ pub(crate) struct Reservation {
     holder: Holder,
     opcode: Opcode,
     bytes: usize,
-    /// The memory for its result, while it is a long read at work.
+    /// The memory for its result, while it runs as a long read.
     result_bytes: Cell<Option<usize>>,
     range_deletes: usize,
     /// The size of a read that has had to wait.

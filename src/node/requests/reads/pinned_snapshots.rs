@@ -68,7 +68,7 @@ impl PinnedSnapshots {
         true
     }
 
-    /// The scan of a [`PinnedSnapshots::begin_use`] that returned true is over.
+    /// The scan of a [`PinnedSnapshots::begin_use`] that returned true has ended.
     pub fn end_use(&mut self, seq: SequenceNumber, now: Nanos) {
         let held = self.held.get_mut(&seq).expect("a snapshot in use stays in the table");
         held.users -= 1;

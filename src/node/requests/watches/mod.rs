@@ -556,7 +556,7 @@ impl Watches {
                 let needs_previous = self.searches.needs_previous(&range);
                 let search = search::search(range.clone(), from, size, needs_previous);
                 self.searches.begun(range, size, Promise::spawn(cx, search));
-                // Memory may have had the answer.
+                // A search that needs no disk read may have finished already.
                 self.take_searches(cx);
             }
         }

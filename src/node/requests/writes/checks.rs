@@ -37,7 +37,7 @@ pub(super) struct Backlog<'a> {
 }
 
 /// Refuses a write that exceeds a limit, or that a member could not apply. `txn` is the
-/// decoded transaction, if the batch has one, and `opcode` is the one as which it is forwarded.
+/// decoded transaction, if the batch has one. The write is forwarded with `opcode`.
 /// After accepting the write, call [`count`].
 pub(super) fn check(
     cx: &mut Context,

@@ -44,7 +44,7 @@ use beachdb_proto::Opcode;
 use beachdb_proto::Refusal;
 use std::collections::BTreeMap;
 
-/// BeyondWindow writes wait this much longer, so that they form a group. A sync for each one would
+/// Throttled writes wait this much longer, so that they form a group. A sync for each one would
 /// cost more than the wait.
 const GROUP_NS: u64 = 1_000_000;
 /// The shortest time to retry during a stall, when the client waits for a flush or a compaction.
