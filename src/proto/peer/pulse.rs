@@ -268,12 +268,12 @@ mod tests {
             assert_eq!(Pulse::decode(&bytes[..bytes.len() - 8]), Some(earlier));
             assert_eq!(Pulse::decode(&bytes[..bytes.len() - 16]), None);
 
-            let with_room =
+            let with_space =
                 Pulse { free_space: Some(FreeSpace { bytes: 4, wanted_bytes: 5 }), ..pulse };
             let mut longer = Vec::new();
-            with_room.encode(&mut longer).unwrap();
+            with_space.encode(&mut longer).unwrap();
             assert!(longer.ends_with([1, 2, 3, 4, 5].map(u64::to_be_bytes).as_flattened()));
-            assert_eq!(Pulse::decode(&longer), Some(with_room));
+            assert_eq!(Pulse::decode(&longer), Some(with_space));
             assert_eq!(Pulse::decode(&longer[..longer.len() - 8]), None);
         }
     }
