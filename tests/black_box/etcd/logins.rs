@@ -60,7 +60,7 @@ fn has_slow_salt(path: &Path) -> bool {
     }
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(1 << 18).read_to_end(&mut bytes));
-    read.is_ok() && bytes.windows(6).any(|part| part == b"argon2")
+    read.is_ok() && bytes.windows(6).any(|part| part == b"bcrypt")
 }
 
 /// Guarantee: E3

@@ -294,7 +294,7 @@ fn snapshot_never_ends_at_a_revision_whose_deletes_were_dropped() {
     disk.fill(0);
     let all = serde_json::json!({"key": "AA==", "range_end": "AA=="});
     let deleted = number(&http.ok("kv/deleterange", &all)["header"]["revision"]);
-    let dropped = format!("drops its history before sequence={}", deleted + 1);
+    let dropped = format!("disk space is short before_sequence={}", deleted + 1);
     wait_until("the node drops the delete", || daemon.log().contains(&dropped));
 
     let saved = revision_of(download(&daemon, || ()));
