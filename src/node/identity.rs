@@ -16,7 +16,6 @@
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
 //!   a log, because the log held the promises of this incarnation.
 
-use crate::directory::rejoin::DAMAGED;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
 use crate::replica::disk::{files, moved_keys, note};
 use beachdb_base::shell::shell_path;
@@ -46,6 +45,8 @@ pub(crate) const LOG_DIR: &str = "raft";
 /// The directories with a replica's data. Each may be a separate mount, which exists before the
 /// data does.
 pub(crate) const PARTS: [&str; 2] = [ENGINE_DIR, LOG_DIR];
+/// The beginning of the names of directories with data that was given up.
+pub(crate) const DAMAGED: &str = "damaged-";
 /// The directory that ext4 creates at its top level. Only root can read it.
 pub(crate) const LOST_FOUND: &str = "lost+found";
 /// Names that do not count as data: the files of an interrupted first start and of a new ext4, and

@@ -4,11 +4,8 @@ use super::print;
 use crate::bulk::chunks::{FileRow, Format};
 use crate::bulk::repeats::RepeatedKeys;
 use crate::bulk::warnings::Warnings;
-use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_client::table::{Row, Table, TableError};
 
-/// Longest row of a file. It allows for doubled quotes, and for the escapes of a key.
-pub const MAX_ROW_BYTES: usize = 2 * MAX_VALUE_BYTES + 6 * MAX_KEY_BYTES;
 /// Rows that a dry run prints.
 const SAMPLE_ROWS: u64 = 5;
 

@@ -5,13 +5,16 @@
 
 use super::cells;
 use super::csv::{self, Cell};
-use super::format::MAX_ROW_BYTES;
 use crate::bulk::input::Input;
 use crate::bulk::warnings::{Warnings, excerpt};
 use crate::cli::table_args::{Csv, HEAD_LINES, Quotes};
+use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_client::table::Table;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+
+/// Longest row of a file. It allows for doubled quotes, and for the escapes of a key.
+pub const MAX_ROW_BYTES: usize = 2 * MAX_VALUE_BYTES + 6 * MAX_KEY_BYTES;
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 

@@ -5,9 +5,10 @@
 //!   errors, and the warnings. The second one only encodes and sends the rows.
 //! - Nothing is written if any row is invalid, unless the file changes between the two readings.
 
-use super::format::{Checked, MAX_ROW_BYTES, Summary};
+use super::format::{Checked, Summary};
 use super::grid::{Grid, Kinds, Style};
 use super::layout::Layout;
+use super::layout::MAX_ROW_BYTES;
 use super::visible::{visible, visible_json};
 use super::{first_pass, ndjson};
 use crate::bulk::chunks::Chunks;

@@ -2,7 +2,8 @@
 //!
 //! The parts of the key are members of each object.
 
-use super::format::{Checked, MAX_ROW_BYTES, Summary};
+use super::format::{Checked, Summary};
+use super::layout::MAX_ROW_BYTES;
 use super::parts;
 use super::print::ColumnNames;
 use crate::bulk::chunks::{FileRow, Format};

@@ -2,8 +2,8 @@
 
 use super::cells::{self, ColumnType};
 use super::csv::{self, Cell};
-use super::format::MAX_ROW_BYTES;
 use super::layout::Layout;
+use super::layout::MAX_ROW_BYTES;
 use super::parts;
 use crate::bulk::chunks::{FileRow, Format};
 use crate::bulk::record::Record;

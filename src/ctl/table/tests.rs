@@ -1,7 +1,8 @@
 //! How files become rows. Tests with a server are in `tests/black_box/beachctl/tables.rs`.
 
-use super::format::{Checked, MAX_ROW_BYTES};
+use super::format::Checked;
 use super::grid::{Grid, Kinds, Style};
+use super::layout::MAX_ROW_BYTES;
 use super::load::check;
 use super::{cells, csv};
 use crate::bulk::chunks::FileRow;

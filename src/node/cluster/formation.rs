@@ -312,21 +312,6 @@ fn founding_list(replica: &Replica) -> Option<&BTreeMap<NodeId, String>> {
     }
 }
 
-/// The nodes to connect to, with their addresses: the other members, or those of
-/// `--initial-cluster` while no members are known.
-pub(crate) fn wants_links(replica: &Replica) -> impl Iterator<Item = (NodeId, &str)> {
-    let members = replica.raft().membership();
-    let list = match &replica.config().bootstrap {
-        Bootstrap::Initial(list) if members.is_empty() => Some(list),
-        _ => None,
-    };
-    let me = replica.identity().node_id;
-    let members =
-        members.members().map(|m| (m.replica.node, replica.rows().roster().peer_address(m)));
-    let list = list.into_iter().flatten().map(|(node, address)| (*node, address.as_str()));
-    members.chain(list).filter(move |(node, _)| *node != me)
-}
-
 /// A checksum of the node numbers in `--initial-cluster`, while this node is blank and may form the
 /// cluster from that list. Otherwise it is 0.
 pub(crate) fn list_check(replica: &Replica) -> u32 {

@@ -2,6 +2,7 @@
 
 use super::removals::are_most_other_voters;
 use crate::replica::Phase;
+use crate::replica::Replica;
 use crate::replica::apply::has_too_many_range_deletes;
 use crate::requests::barrier;
 use crate::requests::context::Context;
@@ -95,7 +96,7 @@ pub(crate) fn waits_to_belong(cx: &Context) -> Option<String> {
 }
 
 fn waits_with_seed(cx: &Context, hash: u64) -> String {
-    let mut missing: Vec<_> = super::formation::wants_links(&cx.replica).collect();
+    let mut missing: Vec<_> = wants_links(&cx.replica).collect();
     missing.retain(|(node, _)| !cx.replica.peers().linked().contains_key(node));
     format!(
         "this node has imported data with the hash {hash:016x}, and waits for a majority of its \
@@ -232,4 +233,19 @@ pub(crate) fn not_ready_reason(cx: &Context) -> Option<String> {
             replay.from_index
         )),
     }
+}
+
+/// The nodes to connect to, with their addresses: the other members, or those of
+/// `--initial-cluster` while no members are known.
+pub(crate) fn wants_links(replica: &Replica) -> impl Iterator<Item = (NodeId, &str)> {
+    let members = replica.raft().membership();
+    let list = match &replica.config().bootstrap {
+        Bootstrap::Initial(list) if members.is_empty() => Some(list),
+        _ => None,
+    };
+    let me = replica.identity().node_id;
+    let members =
+        members.members().map(|m| (m.replica.node, replica.rows().roster().peer_address(m)));
+    let list = list.into_iter().flatten().map(|(node, address)| (*node, address.as_str()));
+    members.chain(list).filter(move |(node, _)| *node != me)
 }

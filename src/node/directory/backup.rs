@@ -6,7 +6,7 @@
 //!   serves only some of the regions.
 
 use super::import::rewind;
-use super::restore::{RestoreError, RestoreOptions, RestorePlan};
+use super::restore_plan::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
 use crate::region_dir;
 use crate::replica::disk::files;

@@ -9,7 +9,7 @@
 //! source lacks has ended, so it gets [`ENDED_TTL_MS`].
 
 use super::new_cluster::only;
-use super::restore::{RestoreError, RestoreOptions, RestorePlan};
+use super::restore_plan::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;

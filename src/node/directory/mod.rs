@@ -30,6 +30,7 @@ pub mod recover;
 pub mod rejoin;
 mod renumber;
 pub mod restore;
+pub mod restore_plan;
 pub mod seed;
 pub mod target;
 pub mod verify;

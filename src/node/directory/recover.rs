@@ -47,9 +47,10 @@
 use crate::directory::jump::DataEnd;
 use crate::directory::new_cluster::{self, only, shrink, voter};
 use crate::directory::open::{members_at_snapshot, superseded};
-use crate::directory::rejoin::{DAMAGED, has_data};
+use crate::directory::rejoin::has_data;
 use crate::directory::renumber::{Renumbering, UncommittedTail, put_if_unchanged};
 use crate::identity;
+use crate::identity::DAMAGED;
 use crate::identity::{IdentityFile, LOG_DIR, NAME};
 use crate::replica::disk::first_entries::{FirstEntries, Prefix, payload};
 use crate::replica::disk::moved_keys::{self, MovedKey, MovedKeys};

@@ -32,15 +32,13 @@
 //! copies nothing, so the operator must move a part that is a separate mount.
 
 use crate::identity;
+use crate::identity::DAMAGED;
 use crate::identity::{IdentityFile, LOST_FOUND, NAME, PARTS, TEMP_NAME};
 use crate::{Identity, IdentityError};
 use beachdb_base::NodeId;
 use beachdb_env::{Disk, IoError};
 use std::io;
 use std::path::{Path, PathBuf};
-
-/// The beginning of the names of directories with data that was given up.
-pub(crate) const DAMAGED: &str = "damaged-";
 
 /// Why a node cannot rejoin. Nothing was changed, or [`rejoin`] can be run again and continues
 /// where it stopped.

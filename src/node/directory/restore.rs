@@ -13,187 +13,20 @@
 //! The output is in `server::restore`.
 
 use super::import::rewind;
+use super::restore_plan::DB_LOG_DIR;
+use super::restore_plan::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::{Target, check_limits};
-use crate::IdentityError;
+use beachdb_base::LogIndex;
 use beachdb_base::region::Region;
-use beachdb_base::timeline::{Choice, Moment};
-use beachdb_base::{ClusterUid, LogIndex, MembershipError, NodeId, SequenceNumber};
+use beachdb_base::timeline::Choice;
 use beachdb_engine::checkpoint::{CheckpointError, Description, ENGINE_DIR, Origin, Transfer};
 use beachdb_engine::manifest::table_file_name;
-use beachdb_engine::{EngineError, Scrub, ScrubReport, checkpoint};
-use beachdb_env::{Env, IoError, OpenMode};
-use beachdb_raft_log::RaftLogError;
+use beachdb_engine::{Scrub, ScrubReport, checkpoint};
+use beachdb_env::{Env, OpenMode};
 use beachdb_wal as wal;
-use beachdb_wal::{LogKind, WalError};
-use std::io;
-use std::path::{Path, PathBuf};
+use beachdb_wal::LogKind;
+use std::path::Path;
 use std::sync::Arc;
-
-/// The log's directory in an embedded database.
-const DB_LOG_DIR: &str = "wal";
-
-/// Why a checkpoint was not restored.
-#[derive(Debug, thiserror::Error)]
-pub enum RestoreError {
-    /// A file or directory cannot be read or written.
-    #[error(transparent)]
-    Io(#[from] IoError),
-    /// The source is not a complete checkpoint. Nothing was changed.
-    #[error(transparent)]
-    Checkpoint(#[from] CheckpointError),
-    /// Blocks of it are damaged. Nothing was changed.
-    #[error("{}: {} files are damaged: {}. Nothing was changed; use another checkpoint", dir.display(), report.damaged, report.faults.join("; "))]
-    Damaged {
-        /// The checkpoint.
-        dir: PathBuf,
-        /// What was found.
-        report: Box<ScrubReport>,
-    },
-    /// The checkpoint is from an embedded database.
-    #[error(
-        "{}: this is a checkpoint of an embedded database, not of a node; open it with beachdb_engine::Db", dir.display()
-    )]
-    Embedded {
-        /// The checkpoint.
-        dir: PathBuf,
-    },
-    /// The checkpoint was opened as an embedded database, and changed.
-    #[error(
-        "{}: this checkpoint was opened as an embedded database and changed, and a node cannot read the log of these changes. Use \
-         another checkpoint, or move {} away to restore without them", dir.display(), dir.join(DB_LOG_DIR).display()
-    )]
-    Written {
-        /// The checkpoint.
-        dir: PathBuf,
-    },
-    /// That log cannot be read.
-    #[error(transparent)]
-    DbLog(#[from] WalError),
-    /// An sstable of the checkpoint cannot be made durable. The next run would still find it
-    /// intact, in the page cache.
-    #[error(
-        "{0}; the checkpoint may have lost data because of this, even if it can still be read: \
-         copy it here again first"
-    )]
-    NotSynced(IoError),
-    /// There is something in the target.
-    #[error(
-        "{}: the directory is not empty ({entry}), and a restore overwrites nothing; choose another --data-dir, or start \
-         beachd without `restore` to use the existing data", dir.display()
-    )]
-    NotEmpty {
-        /// The target.
-        dir: PathBuf,
-        /// Something that is in it.
-        entry: String,
-    },
-    /// Another process works in the target.
-    #[error("{}: another process holds this lock: stop the beachd that runs on this directory first", path.display())]
-    Locked {
-        /// The lock file.
-        path: PathBuf,
-    },
-    /// The new name or number is not valid.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The new name equals that of the checkpoint's cluster.
-    #[error(
-        "--cluster-id {name}: the checkpoint is from a cluster with this name; the new cluster needs a name of its own, so that \
-         the two are not confused"
-    )]
-    SameName {
-        /// The name.
-        name: String,
-    },
-    /// An address that a membership cannot contain.
-    #[error(transparent)]
-    Address(#[from] MembershipError),
-    /// Index or term are at the end of what a log can hold.
-    #[error("{}: the checkpoint ends at entry {index} of term {term}, and no higher entry or term is possible", dir.display())]
-    Exhausted {
-        /// The checkpoint.
-        dir: PathBuf,
-        /// Its last entry.
-        index: u64,
-        /// Its term.
-        term: u64,
-    },
-    /// The new log could not be written. The next run starts over.
-    #[error("raft log: {0}; fix this, then run the command again")]
-    Log(#[from] RaftLogError),
-}
-
-impl RestoreError {
-    /// The file or directory `from` cannot be restored.
-    #[must_use]
-    pub fn of_source(from: &Path, why: impl ToString) -> Self {
-        let source = io::Error::new(io::ErrorKind::InvalidData, why.to_string());
-        Self::Io(IoError { op: "restore", path: from.into(), offset: None, source })
-    }
-}
-
-impl From<EngineError> for RestoreError {
-    fn from(error: EngineError) -> Self {
-        Self::Checkpoint(error.into())
-    }
-}
-
-/// How a restore differs from a plain copy of its source.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct RestoreOptions {
-    /// The keys are rewound to this sequence number. A number inside a batch is rounded down.
-    pub at: Option<SequenceNumber>,
-    /// Instead, the keys are rewound to this time, in milliseconds since 1970.
-    pub at_unix_ms: Option<u64>,
-    /// No sequence numbers are skipped. Only an [import](super::import::import) supports this.
-    pub keeps_revision: bool,
-    /// A snapshot of etcd needs no checksum.
-    pub skips_hash_check: bool,
-    /// This many further sequence numbers are skipped.
-    pub bump_revision: u64,
-    /// This many sequence numbers are skipped, instead of a jump to the revision clock.
-    pub revision_jump: Option<u64>,
-    /// The node adds these nodes when they respond at their peer addresses, and promotes them.
-    pub planned_voters: Vec<(NodeId, String)>,
-}
-
-impl RestoreOptions {
-    /// The point to which the keys are rewound.
-    pub(super) fn moment(&self) -> Option<Moment> {
-        self.at.map(Moment::Revision).or(self.at_unix_ms.map(Moment::Time))
-    }
-
-    /// Refuses the options that a backup or a checkpoint does not support.
-    pub(super) fn check_for_backup(&self, from: &Path) -> Result<(), RestoreError> {
-        let why = "--keep-revision is only for a snapshot of etcd, because the cluster may have \
-                   used later revisions since this backup";
-        if self.keeps_revision { Err(RestoreError::of_source(from, why)) } else { Ok(()) }
-    }
-}
-
-/// What the new cluster is to be.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RestorePlan {
-    /// The checkpoint.
-    pub from: PathBuf,
-    /// The new data directory.
-    pub data_dir: PathBuf,
-    /// The new cluster's name.
-    pub cluster_id: String,
-    /// The node's number in it.
-    pub node_id: NodeId,
-    /// The node's incarnation, freshly drawn.
-    pub incarnation: u64,
-    /// The new cluster's uid, freshly drawn.
-    pub cluster: ClusterUid,
-    /// Where members will reach the node.
-    pub peer_address: String,
-    /// Where clients will reach the node.
-    pub client_address: String,
-    /// The region ends at this key, because another region has the keys from there on.
-    pub range_end: Option<Vec<u8>>,
-}
 
 /// The result of a restore.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -14,7 +14,8 @@
 //!   chosen.
 
 use super::new_cluster::{initial_voter, only, voter};
-use super::rejoin::{DAMAGED, has_data};
+use super::rejoin::has_data;
+use crate::identity::DAMAGED;
 use crate::identity::{self, CHOSEN_SEED_DIR, IdentityFile, LOG_DIR, NAME, PARTS, SEED_DIR};
 use crate::replica::Phase;
 use crate::replica::disk::files;

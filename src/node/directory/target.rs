@@ -20,7 +20,7 @@
 
 use super::jump::DataEnd;
 use super::new_cluster::{self, initial_voter, only, shrink, voter};
-use super::restore::{RestoreError, RestoreOptions, RestorePlan};
+use super::restore_plan::{RestoreError, RestoreOptions, RestorePlan};
 use crate::Identity;
 use crate::identity::{self, IdentityFile, LOCK_NAME, NAME, Origin, PARTS};
 use crate::replica::disk::files::remove_tree;

@@ -3,6 +3,7 @@
 use super::{Node, report};
 use crate::cluster::claims;
 use crate::cluster::listed::{self};
+use crate::cluster::readiness;
 use crate::cluster::{Cluster, formation, inquiry, survey};
 use crate::identity::{Claim, IdentityFile};
 use crate::replica::Phase;
@@ -345,7 +346,7 @@ impl Node {
     /// The nodes to connect to, with their addresses: the other members, or those of
     /// `--initial-cluster` while no members are known.
     pub fn wants_links(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        formation::wants_links(&self.cx.replica)
+        readiness::wants_links(&self.cx.replica)
     }
 
     /// Whether its state is too old even for a stale read.

@@ -2,7 +2,6 @@
 
 use super::linked::LinkedChanges;
 use super::ranges::KeyRange;
-use super::searches::Size;
 use crate::requests::context::Context;
 use crate::requests::tasks::{self, with};
 use beachdb_base::SequenceNumber;
@@ -19,6 +18,13 @@ const SEARCH_SHARE: usize = 4;
 const MAX_SEARCH_BYTES: usize = super::results::MAX_BYTES / 2;
 /// Most keys in the range of a small search.
 const SMALL_KEYS: usize = SCAN_SLICE_STEPS / 4;
+
+/// How much a search has to read, as far as that is known.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Size {
+    Small,
+    Large,
+}
 
 /// What a search found; `None`: the range is too large for a small search.
 pub(super) type Output = Option<Result<LinkedChanges, ReadFault>>;

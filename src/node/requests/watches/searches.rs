@@ -20,17 +20,11 @@
 use super::Watch;
 use super::ranges::KeyRange;
 use super::search::Output;
+use super::search::Size;
 use crate::Origin;
 use crate::requests::tasks::Promise;
 use beachdb_base::SequenceNumber;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// How much a search has to read, as far as that is known.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Size {
-    Small,
-    Large,
-}
 
 #[derive(Debug)]
 struct Search {
