@@ -57,6 +57,7 @@ pub mod character;
 pub mod checksum;
 pub mod conditions;
 pub mod dump;
+#[cfg(feature = "executor")]
 pub mod executor;
 pub mod hash;
 mod hint;
