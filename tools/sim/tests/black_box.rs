@@ -144,3 +144,13 @@ fn man_pages_and_completions() {
 fn founder_of_a_region_is_no_new_member_when_it_is_added_again() {
     sim(&["run", "--seed", "13", "--begin", "regions", "--minutes", "0.07"]).assert_code(0);
 }
+
+#[test]
+fn learner_that_is_removed_before_its_first_entry_returns_after_rejoin() {
+    sim(&["run", "--seed", "3201010", "--minutes", "0.25"]).assert_code(0);
+}
+
+#[test]
+fn removed_replica_that_never_knew_the_leader_is_dropped_and_hosted_again() {
+    sim(&["run", "--seed", "3001104", "--begin", "regions", "--minutes", "0.07"]).assert_code(0);
+}

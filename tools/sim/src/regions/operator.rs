@@ -6,6 +6,7 @@
 use super::site::{Ask, DEADLINE_MS, Place, Site};
 use super::{KEYS, key};
 use crate::hooks::Node;
+use crate::world::must_rejoin;
 use beachdb_base::{MemberRole, Membership, NodeId, RegionId};
 use beachdb_node::Origin;
 use beachdb_proto::{AdminRequest, Response};
@@ -187,9 +188,13 @@ impl Operator {
                         Ask::Host(region),
                     )));
                 }
-                (Some(_), None) => {
-                    let address = &site.replica((node, region)).ok_or(())?.config().peer_address;
-                    return Ok(Some((at, Ask::Add(node, address.clone()))));
+                (Some(replica), None) => {
+                    let running = site.replica((node, region)).ok_or(())?;
+                    // While faults go on, the next leader may still accept it.
+                    if self.is_stopping && must_rejoin(running, leader) {
+                        return Ok(Some(((node, region), Ask::Drop(replica.incarnation))));
+                    }
+                    return Ok(Some((at, Ask::Add(node, running.config().peer_address.clone()))));
                 }
                 (Some(replica), Some(old)) if old.replica != replica => AdminRequest::Remove(node),
                 (Some(_), Some(learner)) if learner.role == MemberRole::Learner => {

@@ -77,6 +77,7 @@ use beachdb_proto::ErrorCode;
 use beachdb_server::FurtherRegion;
 use clock::LocalClock;
 use operator::Operator;
+pub use operator::must_rejoin;
 use std::cell::RefMut;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -356,7 +357,7 @@ impl World {
             What::Turn(id) => self.turn(id)?,
             What::Job(id, lane, rest_ns) => self.run_job(id, lane, rest_ns),
             What::JobDone(id, lane, job) => self.report_job(id, lane, job),
-            What::Operator => self.operate(),
+            What::Operator => self.operate()?,
             What::Fault(number) if !self.is_calm() => {
                 self.strike(&self.plan[number].fault.clone())?
             }

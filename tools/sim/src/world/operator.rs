@@ -74,6 +74,12 @@ pub const fn node_of(slot: usize) -> NodeId {
     NodeId(slot as u64 + 1)
 }
 
+/// Whether `leader` refuses to add `node`, and advises `beachd rejoin`: the node was removed before
+/// it learned of the leader.
+pub fn must_rejoin(node: &Node, leader: &Node) -> bool {
+    !node.is_blank() && node.raft().membership().replica(leader.replica()).is_none()
+}
+
 impl World {
     /// Soon starts all machines. The first `voters` of them found a cluster.
     pub fn found(&mut self, voters: usize) {
@@ -147,7 +153,7 @@ impl World {
     }
 
     /// The operator looks around, about seven times in an election timeout.
-    pub(super) fn operate(&mut self) {
+    pub(super) fn operate(&mut self) -> Verdict {
         let pause = self.shape.election_timeout_ns / 10;
         let pause = pause + self.random.below(pause);
         self.after(pause, What::Operator);
@@ -155,7 +161,7 @@ impl World {
             self.port.close(conn);
         }
 
-        let Some(leader) = self.leader().filter(|_| !self.operator.rests) else { return };
+        let Some(leader) = self.leader().filter(|_| !self.operator.rests) else { return Ok(()) };
         self.perhaps_write_large(leader);
         let node = self.machines[leader].node().expect("it leads");
         let members = node.raft().membership().clone();
@@ -163,13 +169,16 @@ impl World {
         // Applied entries are committed, even if another node leads now.
         if node.raft().membership_index() <= node.applied() {
             self.confirm(&members);
+            if let Some(slot) = self.refused_machine(leader, &members) {
+                return self.rebuild(slot, 0, true);
+            }
         }
 
         let addresses: Vec<_> = self.machines.iter().map(|it| it.flags.peer_address()).collect();
         let transfer = self.operator.transfers.pop_front().filter(|_| !self.is_calm());
         let command =
             transfer.map(AdminRequest::Transfer).or(self.next_change(&members, &addresses));
-        let Some(command) = command else { return };
+        let Some(command) = command else { return Ok(()) };
         let errand = if matches!(command, AdminRequest::Remove(_)) {
             Errand::Removal
         } else {
@@ -179,6 +188,19 @@ impl World {
         let slot = if self.random.chance(1, 8) { any } else { leader };
         self.note(format_args!("the operator asks n{}: {command:?}", slot + 1));
         self.ask(slot, errand, 1, &Request::Admin(command));
+        Ok(())
+    }
+
+    /// A removed machine that can only return without its data. While faults go on, the next leader
+    /// may still accept it.
+    fn refused_machine(&self, leader: usize, members: &Membership) -> Option<usize> {
+        let leader = self.machines[leader].node().filter(|_| self.is_calm())?;
+        (0..self.machines.len()).find(|slot| {
+            let machine = &self.machines[*slot];
+            machine.health == Health::Returning
+                && members.member(node_of(*slot)).is_none()
+                && machine.node().is_some_and(|node| must_rejoin(node, leader))
+        })
     }
 
     /// What the members need next, if anything.
