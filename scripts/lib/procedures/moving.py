@@ -42,6 +42,7 @@ class EtcdCluster:
         self.admin, self.nodes = cluster.admin, cluster.nodes
         self.keys: set[str] = set()
         self.writes = 0
+        self.root_password = "sand"
 
     def command(self, node: Node, program: str = BEACHD) -> str:
         return f"{program} {flags(node, self.nodes)}"
@@ -107,7 +108,7 @@ class EtcdCluster:
             as_no_user = f"export ETCDCTL_CERT=certs/{node.address}.pem ETCDCTL_KEY=certs/{node.address}.key\n"
             refusal = self.admin.must_fail(self.at(node) + as_no_user + "etcdctl get app/", "etcdserver: ")
             check("permission denied" in refusal or "user name is empty" in refusal, f"{node.name} fails for a different reason: {refusal}")
-        self.run(as_no_user + "etcdctl --user root:sand get app/")
+        self.run(as_no_user + f"etcdctl --user root:{self.root_password} get app/")
         return revision
 
 
@@ -240,6 +241,7 @@ def operate_under_etcds_flags(cluster: Cluster) -> None:
         etcd.check_health()
 
         # etcd can use a password that was set in BeachDB.
-        etcd.run("echo shell | etcdctl user passwd root --interactive=false")
+        etcd.root_password = "shell"
+        etcd.run(f"echo {etcd.root_password} | etcdctl user passwd root --interactive=false")
         move_back(etcd)
         etcd.check_health()
