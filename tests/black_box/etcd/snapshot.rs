@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use testkit::gateway::{Http, b64, number};
 use testkit::small_disk::SmallDisk;
-use testkit::{Daemon, has_program, or_skip, program, wait_until};
+use testkit::{Daemon, has_program, http_get, or_skip, program, wait_until};
 
 /// Sockets in the working directory of the test.
 const CLIENT_URL: &str = "unix://client:0";
@@ -294,8 +294,13 @@ fn snapshot_never_ends_at_a_revision_whose_deletes_were_dropped() {
     disk.fill(0);
     let all = serde_json::json!({"key": "AA==", "range_end": "AA=="});
     let deleted = number(&http.ok("kv/deleterange", &all)["header"]["revision"]);
-    let dropped = format!("disk space is short before_sequence={}", deleted + 1);
-    wait_until("the node drops the delete", || daemon.log().contains(&dropped));
+    // The log names only the first cut of a minute.
+    wait_until("the node drops the delete", || {
+        let response = http_get(daemon.http, "/status");
+        let body = response.split_once("\r\n\r\n").expect("a body").1;
+        let status: Value = serde_json::from_str(body).expect("a document");
+        status["history_cut"]["before_seq"].as_u64().is_some_and(|cut| cut > deleted)
+    });
 
     let saved = revision_of(download(&daemon, || ()));
     assert!(saved > deleted, "{saved}");
