@@ -6,7 +6,7 @@ use beachdb_proto::documents::{self, Recent};
 use beachdb_proto::{ErrorCode, Opcode};
 use std::collections::BTreeMap;
 
-/// The counters of STATS, and the recent events behind them.
+/// The counters of STATS, and the recent events that they count.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub counts: documents::Tally,

@@ -17,7 +17,7 @@ use crate::requests::context::Context;
 
 /// A part of the node that owns some state, usually requests that wait.
 pub(crate) trait Feature {
-    /// Does the work that is due at `cx.now`. A tick comes at least once a second.
+    /// Does the work that is due at `cx.now`. The node calls it at least once a second.
     fn tick(&mut self, _cx: &mut Context) {}
 
     /// Drops the tickets of cancelled requests.

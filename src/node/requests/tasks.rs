@@ -162,7 +162,7 @@ pub(crate) async fn sleep_until(at: Nanos) {
     }
 }
 
-/// Waits for the end of a turn, which comes at this time at the latest.
+/// Waits until a turn ends. The node runs a turn no later than `at`.
 pub(crate) async fn sleep(at: Nanos) {
     with(|cx| {
         cx.sleeping.push(cx.tasks.running_id());

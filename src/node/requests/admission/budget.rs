@@ -37,7 +37,7 @@ pub(super) enum Part {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Holder {
     User(UserId),
-    /// A connection without a login, for its watches.
+    /// The watches of one connection that has no login.
     Connection(u64),
     /// All clients without a login. They leave no reserve, because there may be no other user.
     Anonymous,
