@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# peers.sh: downloads the newest etcd of Debian and the newest Valkey of conda-forge, and prints the directory that has both.
+# peers.sh: downloads the newest etcd of Debian and the newest Valkey of conda-forge, and prints the directory with their servers and clients.
 #
 #   PATH=$(bash scripts/bench/peers.sh):$PATH
 #
@@ -12,9 +12,10 @@ help_if_asked "$@"
 mkdir -p "${OUT:=target/peers}/bin"
 OUT=$(realpath "$OUT")
 
-etcd=$OUT/${RELEASE:=testing}/usr/bin/etcd valkey=$OUT/valkey/bin/valkey-server
-[ -x "$etcd" ] || bash scripts/lib/debian-unpack.sh "$RELEASE" etcd-server "$OUT/$RELEASE" >&2 ||
-  cannot_run "etcd of Debian $RELEASE could not be downloaded"
-[ -x "$valkey" ] || micromamba create -q -y -p "$OUT/valkey" -c conda-forge valkey-server >&2 || cannot_run "Valkey could not be downloaded"
-ln -sf "$etcd" "$valkey" "$OUT/bin/"
+etcd=$OUT/${RELEASE:=testing}/usr/bin/etcd valkey=$OUT/valkey/bin/valkey
+unpack() { bash scripts/lib/debian-unpack.sh "$RELEASE" "$1" "$OUT/$RELEASE" >&2 || cannot_run "$1 of Debian $RELEASE could not be downloaded"; }
+[ -x "$etcd" ] || unpack etcd-server
+[ -x "${etcd}ctl" ] || unpack etcd-client
+[ -x "$valkey-server" ] || micromamba create -q -y -p "$OUT/valkey" -c conda-forge valkey-server >&2 || cannot_run "Valkey could not be downloaded"
+ln -sf "$etcd"{,ctl} "$valkey"-{server,cli} "$OUT/bin/"
 echo "$OUT/bin"
