@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!            ┌─ first byte 00 ──────▶ Binary: pipelined frames ─────┐
-//!  Undecided ┼─ a text line ────────▶ Text: one command at a time ──┼─▶ closing ─▶ finished
+//!  Undecided ┼─ a text line ────────▶ Text: replies in order ───────┼─▶ closing ─▶ finished
 //!            ├─ HTTP/2, POST /v3/… ─▶ Etcd: etcd's API ─────────────┤
 //!            └─ TLS, HTTP, noise ───▶ Ended: an error reply ────────┘
 //! ```
@@ -25,6 +25,7 @@
 //! The node admits the requests, and the event loop supplies the time.
 
 mod input;
+mod overlap;
 mod text;
 
 use crate::clients::host::{Host, LoginStep, Receipt};
@@ -45,6 +46,7 @@ use beachdb_proto::{
 };
 use beachdb_proto::{ScanHint, Wire, classify};
 use input::Input;
+use overlap::Overlapping;
 use std::fmt;
 use std::ops::Range;
 
@@ -87,7 +89,7 @@ enum Protocol {
     Undecided,
     /// Requests are pipelined, and replies carry their request's id.
     Binary,
-    /// One command is in flight at a time, even if it is a watch.
+    /// Replies are in the order of the lines, so a watch delays all later commands.
     Text,
     Etcd(Box<EtcdPort>),
     /// The connection is closing, and only sends the rest of its output. The client used a protocol
@@ -114,6 +116,8 @@ pub struct Connection {
     input: Input,
     /// It stays empty for etcd's API, whose calls track their own requests.
     in_flight: InFlight,
+    /// The order of the text commands in flight, if there may be several.
+    overlapping: Overlapping,
     output: SendBuffer,
     crc: CrcPolicy,
     /// The last HELLO was refused. Writes are refused until a HELLO succeeds.
@@ -153,6 +157,7 @@ impl Connection {
             protocol: Protocol::Undecided,
             input: Input::new(now),
             in_flight: InFlight::default(),
+            overlapping: Overlapping::default(),
             output: SendBuffer::default(),
             crc: if loopback { CrcPolicy::OptionalOnLoopback } else { CrcPolicy::Required },
             has_failed_hello: false,
@@ -251,7 +256,7 @@ impl Connection {
     /// with changes keeps a small result. A large result becomes an error with the effect
     /// *applied*.
     pub fn refusal(&self, response: &Response, fits: bool) -> Option<Response> {
-        if fits && self.output.len() <= self.most_output_bytes {
+        if fits && self.output.len() + self.overlapping.held_bytes() <= self.most_output_bytes {
             return None;
         }
         let is_read = match response {
@@ -308,7 +313,7 @@ impl Connection {
         };
 
         if matches!(self.protocol, Protocol::Text) {
-            self.write_text_reply(now, opcode, response);
+            self.write_text_reply(now, opcode, request_id, response);
         } else {
             let before = self.output.len();
             self.write(now, |out| response.encode(out, opcode.byte(), request_id));
@@ -386,6 +391,7 @@ impl Connection {
             return self.close_gently();
         }
         self.in_flight = InFlight::default();
+        self.abandon_text_commands(now, &goodbye());
         self.leaving = true;
         self.send_due_goodbye(now);
         self.close_gently();
@@ -398,12 +404,10 @@ impl Connection {
         }
         self.leaving = false;
         if self.speaks_text() && self.closing {
-            // The reply to the client's only command was `SHUTTING_DOWN` already.
+            // The reply to one of the client's commands was `SHUTTING_DOWN` already.
             return;
         }
-        let message = "the server is shutting down; requests without a reply were not processed";
-        let error = ErrorReply::new(ErrorCode::ShuttingDown, Effect::NotApplied, message);
-        self.refuse(now, &error);
+        self.refuse(now, &goodbye());
     }
 
     /// Takes no further input. The connection is finished after its last reply is sent.
@@ -435,7 +439,8 @@ impl Connection {
 
     /// The memory of the replies that the client has not received yet.
     pub(crate) fn unsent_bytes(&self) -> usize {
-        self.output.held_bytes() + self.etcd().map_or(0, EtcdPort::unsent_bytes)
+        let held = self.etcd().map_or(self.overlapping.held_bytes(), EtcdPort::unsent_bytes);
+        self.output.held_bytes() + held
     }
 
     /// Since when the client has taken none of these replies, although it could have.
@@ -669,7 +674,7 @@ impl Connection {
     fn paused(&self) -> bool {
         let is_full = match self.protocol {
             Protocol::Binary => self.in_flight.is_full(self.most_in_flight_bytes),
-            _ => !self.in_flight.is_empty(),
+            _ => self.awaits_text_replies(),
         };
         is_full || self.awaits_login || self.output.len() >= CONNECTION_OUTPUT_SOFT_BYTES
     }
@@ -688,6 +693,7 @@ impl Connection {
         self.output.trim();
         self.input.trim();
         self.in_flight.trim();
+        self.overlapping.trim();
     }
 
     /// Takes one round of requests from `bytes`, and returns the number of bytes used. A closing
@@ -920,6 +926,11 @@ impl fmt::Display for PartialFrame<'_> {
         }
         write!(f, ", but only {} arrived", self.0.len())
     }
+}
+
+fn goodbye() -> ErrorReply {
+    let message = "the server is shutting down; requests without a reply were not processed";
+    ErrorReply::new(ErrorCode::ShuttingDown, Effect::NotApplied, message)
 }
 
 /// The effect that the refusal of this frame reports.

@@ -102,6 +102,13 @@ impl Input {
         self.pending = bytes;
     }
 
+    /// Puts lines that were already taken before the other bytes.
+    pub fn unread(&mut self, lines: Vec<u8>) {
+        self.pending.splice(..0, lines);
+        self.partial_since = None;
+        self.begin_parse();
+    }
+
     pub const fn begin_parse(&mut self) {
         self.is_starved = false;
         self.need = 0;
