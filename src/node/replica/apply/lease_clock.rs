@@ -26,6 +26,7 @@
 //! - The clock stops while the state of the node refuses renewals.
 //! - Without leases and renewals nothing is proposed.
 
+use super::haste::Haste;
 use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
@@ -42,7 +43,7 @@ const MS: u64 = 1_000_000;
 /// The shortest time before an entry for which no client waits, and before a second attempt.
 const PAUSE_NS: u64 = 100 * MS;
 /// Renewals that may wait are proposed at most this long after the last entry. With the full pause,
-/// they cause fewer than ten syncs a second.
+/// they cause fewer than ten syncs a second. [`Haste`] skips a pause that would gather none.
 pub(crate) const RENEWAL_PAUSE_NS: u64 = 110 * MS;
 /// The longest time between two entries while there are leases. A restart of all nodes prolongs
 /// leases by at most this time.
@@ -120,6 +121,7 @@ pub(crate) struct LeaseClock {
     unlogged: BTreeMap<LeaseId, u64>,
     /// The highest urgency of these rounds.
     urgency: Urgency,
+    haste: Haste,
     /// Nothing is proposed before this time.
     next_entry: Nanos,
     /// No entry without rounds is proposed before this time.
@@ -160,6 +162,7 @@ impl LeaseClock {
     pub fn entry_applied(&mut self, core: &Core, now: Nanos, entry: &Entry) {
         // The leader keeps its own clock, because the time in each entry is rounded down.
         if self.leads.is_some_and(|(term, _)| term == entry.term) {
+            self.haste.applied(now);
             return;
         }
         let receipt = self.receipts.iter().find(|(last, _)| *last >= entry.index);
@@ -185,6 +188,7 @@ impl LeaseClock {
         self.ids.clear();
         self.unlogged.clear();
         self.urgency = Urgency::MayWait;
+        self.haste = Haste::default();
         if self.leads.take().is_some() {
             self.had_leader(core, now);
         }
@@ -196,7 +200,8 @@ impl LeaseClock {
 
     /// Takes renewals for the next entry. They are dropped if the entry is full, and their node
     /// repeats them.
-    pub fn take_renewals(&mut self, renewals: &Renewals, urgency: Urgency) {
+    pub fn take_renewals(&mut self, now: Nanos, renewals: &Renewals, urgency: Urgency) {
+        self.haste.renewal_arrived(now);
         self.urgency = self.urgency.max(urgency);
         if self.ids.len() + renewals.ids.len() > MAX_RENEWED_LEASES {
             return;
@@ -271,7 +276,7 @@ impl LeaseClock {
                 due = due.min(self.next_checkpoint);
             }
             due.max(self.next_timer)
-        } else if self.urgency == Urgency::Urgent {
+        } else if self.urgency == Urgency::Urgent || self.haste.is_on() {
             Nanos::ZERO
         } else {
             let leases = core.replicated.leases();
@@ -357,6 +362,9 @@ impl LeaseClock {
 
     /// The entry of [`LeaseClock::take_due`] is in the log.
     pub fn proposed(&mut self, now: Nanos, index: LogIndex) {
+        if !self.rounds.is_empty() {
+            self.haste.proposed(now, now.since(self.proposed_at) >= RENEWAL_PAUSE_NS);
+        }
         self.rounds.clear();
         self.ids.clear();
         self.urgency = Urgency::MayWait;

@@ -70,6 +70,7 @@ use user_changes::UserChanges;
 pub mod checksum;
 pub mod deleted_keys;
 pub mod disk_wait;
+mod haste;
 pub mod history;
 pub mod history_budget;
 pub mod history_cuts;
