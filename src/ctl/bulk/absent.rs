@@ -1,4 +1,4 @@
-//! Writes only those puts of a batch whose keys do not exist.
+//! Writes only those puts of some batches whose keys do not exist.
 //!
 //! Each put becomes a nested transaction with its own compare. So a key that another client creates
 //! at the same time is never replaced, and a batch may be sent again.
@@ -6,16 +6,20 @@
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::region::RegionMap;
-use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn, TxnOp};
+use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn, TxnOp, TxnResult};
 use beachdb_client::{ClientError, ErrorCode, Regions};
 use std::collections::BTreeSet;
 
-/// The puts of one transaction. A node accepts 128 operations, including the nested ones.
-const MAX_PUTS: usize = 100;
+/// A node accepts 128 operations along each path through the nested lists, and 1,024 items in all.
+/// A put takes three items. So a transaction has this many groups of this many puts.
+const GROUPS: usize = 6;
+const GROUP_PUTS: usize = 56;
+/// A transaction takes no further put after this many bytes of keys and values.
+const TXN_BYTES: usize = 1 << 20;
 
 type Put<'a> = (&'a [u8], &'a [u8]);
 
-/// What the transactions of one batch have done so far.
+/// What the transactions of these batches have done so far.
 #[derive(Default)]
 pub(super) struct Outcome {
     /// The sequence numbers of the first and the last transaction that have written a key.
@@ -24,23 +28,23 @@ pub(super) struct Outcome {
     pub skipped: u64,
 }
 
-/// After an error, `outcome` shows whether a part of the batch was written.
+/// After an error, `outcome` shows whether a part of the batches was written.
 pub(super) fn write(
     regions: &mut Regions,
-    batch: &WriteBatch,
+    batches: &[&WriteBatch],
     outcome: &mut Outcome,
 ) -> Result<(), ClientError> {
-    let batch = BatchRef::parse(batch.as_bytes())?;
+    let ops = batches.iter().flat_map(|batch| BatchRef::of_valid(batch.as_bytes()).ops());
     let put = |op| match op {
         Op::Put { key, value } => (key, value),
         _ => unreachable!("the rows of a file are puts"),
     };
-    let puts: Vec<Put<'_>> = batch.ops().map(put).collect();
+    let puts: Vec<Put<'_>> = ops.map(put).collect();
     let mut rest = &puts[..];
     while !rest.is_empty() {
         let count = next_count(regions.map(), rest);
-        let then_ops = rest[..count].iter().copied().map(put_if_absent).collect();
-        let result = match regions.commit(&Txn { then_ops, ..Txn::default() }) {
+        let group = |puts: &[Put<'_>]| TxnOp::Txn(list(puts.iter().copied().map(put_if_absent)));
+        let result = match regions.commit(&list(rest[..count].chunks(GROUP_PUTS).map(group))) {
             // The refusal has updated the map of the regions.
             Err(error)
                 if error.code() == Some(ErrorCode::CrossRegion)
@@ -50,8 +54,7 @@ pub(super) fn write(
             }
             result => result?,
         };
-        let is_skipped = |op: &&OpResult| matches!(op, OpResult::Txn(txn) if !txn.succeeded);
-        let skipped = result.ops.iter().filter(is_skipped).count();
+        let skipped = failed_compares(&result);
         if skipped < count {
             let first = outcome.seqs.map_or(result.seq, |(first, _)| first);
             outcome.seqs = Some((first, result.seq));
@@ -63,12 +66,26 @@ pub(super) fn write(
 }
 
 /// How many of the puts fit in one transaction: their keys must differ, and belong to one region.
-fn next_count(map: &RegionMap, puts: &[Put<'_>]) -> usize {
+fn next_count<'a>(map: &RegionMap, puts: &[Put<'a>]) -> usize {
     let owner = |key: &[u8]| map.owner(key).map(|region| region.id);
     let region = owner(puts[0].0);
     let mut seen = BTreeSet::new();
-    let keys = puts.iter().take(MAX_PUTS).map(|(key, _)| *key);
-    keys.take_while(|key| owner(key) == region && seen.insert(*key)).count()
+    let mut bytes = 0;
+    let fits = |(key, value): &&Put<'a>| {
+        let has_space = bytes < TXN_BYTES;
+        bytes += key.len() + value.len();
+        has_space && owner(key) == region && seen.insert(*key)
+    };
+    puts.iter().take(GROUPS * GROUP_PUTS).take_while(fits).count()
+}
+
+fn list(ops: impl Iterator<Item = TxnOp>) -> Txn {
+    Txn { then_ops: ops.collect(), ..Txn::default() }
+}
+
+fn failed_compares(result: &TxnResult) -> usize {
+    let nested = |op: &OpResult| if let OpResult::Txn(txn) = op { failed_compares(txn) } else { 0 };
+    usize::from(!result.succeeded) + result.ops.iter().map(nested).sum::<usize>()
 }
 
 fn put_if_absent((key, value): Put<'_>) -> TxnOp {

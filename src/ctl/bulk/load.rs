@@ -44,7 +44,7 @@ pub enum Mode {
     Load,
     /// `import`.
     Import,
-    /// `import --if-absent`: existing keys stay, and one batch is in flight at a time.
+    /// `import --if-absent`: existing keys stay. The batches in flight share a transaction.
     ImportAbsent,
 }
 
@@ -116,7 +116,6 @@ pub fn send(
         window: args.pipeline.unwrap_or(PIPELINE) as usize,
         ack_log: ack_log.transpose()?,
         progress: Progress::new("acknowledged", Some(file_bytes)).of_command(mode.command()),
-        mode,
         input,
         chunks: VecDeque::new(),
         input_error: None,
@@ -125,7 +124,8 @@ pub fn send(
     };
     let begun = Instant::now();
     let regions = session.regions()?;
-    let stop = match once || mode == Mode::ImportAbsent || regions.is_split() {
+    let stop = match once || regions.is_split() {
+        _ if mode == Mode::ImportAbsent => loader.run_if_absent(regions),
         true => loader.run_serially(regions),
         false => match loader.run(regions.last_client()) {
             // The first split came during the load.
@@ -174,7 +174,6 @@ impl Tally {
 struct Loader<'a> {
     /// Batches in flight at most.
     window: usize,
-    mode: Mode,
     input: Chunks<'a>,
     ack_log: Option<File>,
     progress: Progress,
@@ -196,50 +195,58 @@ impl Loader<'_> {
             };
             let Some(chunk) = chunk else { return self.input_error.take().map_or(Ok(()), Err) };
             self.tally.sent = self.tally.sent.max(chunk.last_line);
-            let written = match self.mode {
-                Mode::ImportAbsent => self.write_absent(regions, &chunk),
-                Mode::Load | Mode::Import => regions.write_each(&chunk.batch),
-            };
-            let written = written.map_err(|e| {
-                self.tally.lost |= Exit::of(&e) == Exit::Unknown;
-                Stop::Client(e)
-            })?;
+            let written = regions.write_each(&chunk.batch).map_err(|e| self.stop_after(e))?;
             self.note_acknowledged(&chunk, written)?;
         }
     }
 
-    /// The sequence numbers are 0 if all keys existed.
-    fn write_absent(
-        &mut self,
-        regions: &mut Regions,
-        chunk: &Chunk,
-    ) -> Result<Written, ClientError> {
-        let mut outcome = absent::Outcome::default();
-        absent::write(regions, &chunk.batch, &mut outcome)
-            .inspect_err(|_| self.tally.lost |= outcome.seqs.is_some())?;
-        self.tally.skipped += outcome.skipped;
-        let (first_seq, last_seq) = outcome.seqs.unwrap_or_default();
-        Ok(Written { index: LogIndex::ZERO, first_seq, last_seq })
+    /// One window of batches after the other. Their sequence numbers are 0 if all keys existed.
+    fn run_if_absent(&mut self, regions: &mut Regions) -> Result<(), Stop> {
+        loop {
+            self.fill_window();
+            let Some(last) = self.chunks.back() else {
+                return self.input_error.take().map_or(Ok(()), Err);
+            };
+            self.tally.sent = last.last_line;
+
+            let chunks = std::mem::take(&mut self.chunks);
+            let batches = Vec::from_iter(chunks.iter().map(|chunk| &chunk.batch));
+            let mut outcome = absent::Outcome::default();
+            if let Err(e) = absent::write(regions, &batches, &mut outcome) {
+                self.tally.lost |= outcome.seqs.is_some();
+                return Err(self.stop_after(e));
+            }
+
+            self.tally.skipped += outcome.skipped;
+            let (first_seq, last_seq) = outcome.seqs.unwrap_or_default();
+            let written = Written { index: LogIndex::ZERO, first_seq, last_seq };
+            chunks.iter().try_for_each(|chunk| self.note_acknowledged(chunk, written))?;
+        }
+    }
+
+    fn stop_after(&mut self, error: ClientError) -> Stop {
+        self.tally.lost |= Exit::of(&error) == Exit::Unknown;
+        Stop::Client(error)
+    }
+
+    /// Reads chunks until the window is full. The lines before a bad one are still worth finishing.
+    fn fill_window(&mut self) {
+        while self.input_error.is_none() && self.chunks.len() < self.window {
+            match self.input.next_chunk() {
+                Ok(Some(chunk)) => self.chunks.push_back(chunk),
+                Ok(None) => return,
+                Err(why) => self.input_error = Some(Stop::Input(why)),
+            }
+        }
     }
 
     fn run(&mut self, client: &mut Client) -> Result<(), Stop> {
         let mut pipeline = client.pipeline(self.window);
-        let mut more = true;
         let mut last_progress = Instant::now();
         let mut backoff = BACKOFF;
         loop {
             let reading = Instant::now();
-            while more && self.chunks.len() < self.window {
-                match self.input.next_chunk() {
-                    Ok(Some(chunk)) => self.chunks.push_back(chunk),
-                    Ok(None) => more = false,
-                    // The lines before the bad one are still worth finishing.
-                    Err(why) => {
-                        more = false;
-                        self.input_error = Some(Stop::Input(why));
-                    }
-                }
-            }
+            self.fill_window();
             // The timeout is for the server, not for the input.
             last_progress += reading.elapsed();
 

@@ -9,7 +9,8 @@ use crate::text::escapes::{show, show_into};
 use crate::text::output::Failure;
 use crate::text::readable::{self, quote};
 use beachdb_base::SequenceNumber;
-use beachdb_client::{ClientError, ScanOptions};
+use beachdb_base::batch::prefix_end;
+use beachdb_client::{ClientError, ErrorCode, OpResult, ScanOptions, Txn, TxnOp, TxnResult};
 use beachdb_proto::text;
 use serde_json::json;
 use std::cmp::Ordering;
@@ -70,7 +71,46 @@ pub fn count(
     snapshot: SequenceNumber,
 ) -> Result<u64, ClientError> {
     let options = ScanOptions { keys_only: true, snapshot, ..ScanOptions::prefix(prefix) };
-    session.regions()?.scan(options).try_fold(0, |count, entry| entry.map(|_| count + 1))
+    match count_at_node(session, &options)? {
+        Some((count, _)) => Ok(count),
+        None => session.regions()?.scan(options).try_fold(0, |count, it| it.map(|_| count + 1)),
+    }
+}
+
+/// Asks the node for the number of keys of a scan, and returns it with its last revision. Returns `None`
+/// if only the pages of the scan can be counted.
+fn count_at_node(
+    session: &mut Session,
+    scan: &ScanOptions,
+) -> Result<Option<(u64, SequenceNumber)>, ClientError> {
+    let (start, end) = match &scan.prefix {
+        Some(prefix) => (prefix.clone(), prefix_end(prefix).unwrap_or_default()),
+        None => (scan.start.clone(), scan.end.clone()),
+    };
+    let snapshot = scan.snapshot;
+    let read =
+        TxnOp::Read { start, end: Some(end), limit: 1, keys_only: true, count: true, snapshot };
+    let txn = Txn { then_ops: vec![read], ..Txn::default() };
+
+    // A transaction reports neither a next key nor its staleness.
+    let regions = session.regions()?;
+    if scan.limit.is_some() || scan.stale || regions.is_split() || txn.check_user(1).is_err() {
+        return Ok(None);
+    }
+    match regions.last_client().commit(&txn) {
+        Ok(TxnResult { seq, ops, .. }) => match ops[..] {
+            [OpResult::Read { count: Some(count), .. }] => Ok(Some((count, seq))),
+            _ => Ok(None),
+        },
+        Err(error) if error.code().is_some_and(needs_pages) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Pages can cross regions, have a deadline each, and can read a snapshot without a history.
+const fn needs_pages(code: ErrorCode) -> bool {
+    use ErrorCode::{CrossRegion, DeadlineExceeded, Moved, SnapshotTooOld};
+    matches!(code, CrossRegion | Moved | DeadlineExceeded | SnapshotTooOld)
 }
 
 fn options(listing: &Listing, keys_only: bool) -> ScanOptions {
@@ -91,6 +131,17 @@ fn print(session: &mut Session, mut options: ScanOptions, how: &Listing) -> Resu
     let json_lines = session.out.json;
     let keys_only = options.keys_only;
     let mut out = BufWriter::new(io::stdout().lock());
+    // Only a scan reports the number to which it has rounded a snapshot.
+    if how.count
+        && (!json_lines || options.snapshot == SequenceNumber::ZERO)
+        && let Some((count, snapshot)) = count_at_node(session, &options)?
+    {
+        let end = json!({"type": "end", "count": count, "snapshot": snapshot.0, "more": null});
+        writeln!(out, "{}", if json_lines { end } else { count.into() })?;
+        out.flush()?;
+        return Ok(count);
+    }
+
     let mut entries = session.regions()?.scan(options);
     let mut count = 0u64;
     let mut line = Vec::new();
