@@ -147,7 +147,7 @@ enum Answer {
     Value(Vec<u8>, Vec<u8>),
     Range(RangeId, RangeProgress),
     Count(Bounds, Count),
-    Attachments(LeaseId, attachments::AttachmentList),
+    Attachments(LeaseId, attachments::SearchStep),
 }
 
 /// Reads the answer to one question. Blocks on the disk.

@@ -5,13 +5,16 @@
 //! an attachment is a hint: the newest version of the key determines which lease it has. A plain
 //! write therefore needs no lookup, and leaves a *stale* attachment behind.
 //!
+//! Attachments are in the order of their hashes. A search checks the keys of the first slice at
+//! once. It then reads all other attachments, and sorts their keys, so that scans can check them.
+//!
 //! Invariants:
 //! - Every key with a lease has its attachment.
 //! - A lease has at most [`MAX_LEASE_KEYS`] attachments with [`MAX_LEASE_KEY_BYTES`]. The
 //!   transaction that would exceed this removes the stale attachments first, so only keys that have
 //!   the lease count against a client. The search for them is [not
 //!   repeated](crate::txn::stale_attachments).
-//! - A search looks up the keys of one slice at a time. It holds little more than their bytes.
+//! - A search checks at most one slice of keys in a step. It holds little more than their bytes.
 
 use crate::kv::{Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::lease::{AttachmentCount, Ending};
@@ -21,17 +24,20 @@ use crate::txn::{
 use beachdb_base::LeaseId;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::lease::{link_name, links_of};
+use beachdb_base::limits::SCAN_SLICE_STEPS;
 #[cfg(doc)]
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS};
 use beachdb_base::txn::{Plan, State, TxnRefusal};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The most attachments in one slice, and the most bytes of their keys.
 const SLICE_KEYS: usize = 2_048;
 const SLICE_BYTES: usize = 1 << 20;
 /// The lookup of a key counts like this many keys of a scan.
 const KEY_WORK: usize = 8;
+/// A scan is faster than lookups if it checks at least this many keys.
+const SCANNED_KEYS: usize = SCAN_SLICE_STEPS / KEY_WORK;
 
 /// An attachment that a transaction adds or removes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,15 +54,79 @@ pub struct AttachmentChange {
 pub(super) struct AttachmentList {
     /// The row at which to continue; `None`: all rows were read.
     next: Option<Vec<u8>>,
-    /// The keys of the last slice, until their versions are looked up.
-    unchecked: Vec<Bytes>,
+    /// The keys whose versions are not looked up yet. They are sorted after the last row.
+    unchecked: VecDeque<Bytes>,
     /// The keys that have the lease, and those that no longer have it.
     keys: Vec<Bytes>,
     stale: Vec<Bytes>,
+    /// The last step was a scan that found mostly other keys.
+    is_sparse: bool,
+}
+
+/// What one step of a search has found.
+#[derive(Debug, Default)]
+pub(super) struct SearchStep {
+    next: Option<Vec<u8>>,
+    /// The keys of further attachments.
+    unchecked: Vec<Bytes>,
+    /// The number of the list's unchecked keys that are now in `keys` or `stale`.
+    checked: usize,
+    keys: Vec<Bytes>,
+    stale: Vec<Bytes>,
+    is_sparse: bool,
 }
 
 impl AttachmentList {
-    fn of(slice: VersionedSlice) -> Self {
+    pub(super) fn extend(&mut self, step: SearchStep) {
+        let has_last_row = self.next.is_some() && step.next.is_none();
+        self.unchecked.drain(..step.checked);
+        self.unchecked.extend(step.unchecked);
+        if has_last_row {
+            self.unchecked = sorted(std::mem::take(&mut self.unchecked));
+        }
+        self.keys.extend(step.keys);
+        self.stale.extend(step.stale);
+        (self.next, self.is_sparse) = (step.next, step.is_sparse);
+    }
+
+    fn is_complete(&self) -> bool {
+        self.next.is_none() && self.unchecked.is_empty()
+    }
+
+    /// Whether it has only the first slice, and has not checked its keys.
+    fn is_unsampled(&self) -> bool {
+        self.keys.is_empty() && self.stale.is_empty() && !self.unchecked.is_empty()
+    }
+
+    fn into_ending(self, id: LeaseId) -> Ending {
+        // A stable sort only merges the first slice with the other keys, which are in order.
+        let Self { mut keys, stale, .. } = self;
+        keys.sort();
+        Ending { id, keys, stale }
+    }
+}
+
+/// Sorts keys mostly by the eight bytes after their common prefix, which needs few memory accesses.
+fn sorted(keys: VecDeque<Bytes>) -> VecDeque<Bytes> {
+    let mut prefix = keys.front().map_or(&[][..], |key| key);
+    for key in &keys {
+        while !key.starts_with(prefix) {
+            prefix = &prefix[..prefix.len() - 1];
+        }
+    }
+    let skipped = prefix.len();
+    let with_head = |key: Bytes| {
+        let mut head = [0; 8];
+        head.iter_mut().zip(&key[skipped..]).for_each(|(to, from)| *to = *from);
+        (u64::from_be_bytes(head), key)
+    };
+    let mut keys = Vec::from_iter(keys.into_iter().map(with_head));
+    keys.sort_unstable();
+    keys.into_iter().map(|(_, key)| key).collect()
+}
+
+impl SearchStep {
+    fn of_rows(slice: VersionedSlice) -> Self {
         // One copy for all keys, because a slice of a block would keep the whole block in memory.
         let keys = || slice.entries.iter().map(|attachment| &attachment.value[..]);
         let mut all = Bytes::from(keys().collect::<Vec<_>>().concat());
@@ -64,28 +134,27 @@ impl AttachmentList {
         Self { next: slice.resume, unchecked, ..Self::default() }
     }
 
-    /// Adds the result of the next step.
-    pub(super) fn extend(&mut self, step: Self) {
-        self.next = step.next;
-        self.unchecked = step.unchecked;
-        self.keys.extend(step.keys);
-        self.stale.extend(step.stale);
-    }
+    /// Checks as many of the sorted `keys` as a scan from the first of them has covered.
+    fn of_scan(id: LeaseId, mut keys: Vec<Bytes>, slice: &VersionedSlice) -> Self {
+        if let Some(resume) = &slice.resume {
+            keys.truncate(keys.partition_point(|key| key < resume));
+        }
+        let is_sparse = keys.len() < SCANNED_KEYS;
+        let mut step = Self { checked: keys.len(), is_sparse, ..Self::default() };
 
-    const fn is_complete(&self) -> bool {
-        self.next.is_none() && self.unchecked.is_empty()
+        let mut entries = slice.entries.iter().peekable();
+        for key in keys {
+            while entries.next_if(|entry| entry.key < key).is_some() {}
+            let found = entries.next_if(|entry| entry.key == key);
+            step.classify(id, key, found.map(|entry| entry.lease));
+        }
+        step
     }
 
     /// Adds a key whose present version has the lease `found`.
     fn classify(&mut self, id: LeaseId, key: Bytes, found: Option<LeaseId>) {
         let is_moved = found.is_some() && beachdb_base::planted!(LeaseEndDeletesMovedKey);
         if found == Some(id) || is_moved { self.keys.push(key) } else { self.stale.push(key) }
-    }
-
-    fn into_ending(self, id: LeaseId) -> Ending {
-        let Self { mut keys, stale, .. } = self;
-        keys.sort_unstable();
-        Ending { id, keys, stale }
     }
 }
 
@@ -189,14 +258,16 @@ impl Attempt<'_> {
         self.search(id)?;
 
         // The search has ended either in an earlier attempt, or with a step of this one.
-        let last_step = match self.advanced.last() {
-            Some(Answer::Attachments(of, step)) if *of == id => Some(step),
-            _ => None,
-        };
         let mut ending = Ending { id, keys: Vec::new(), stale: Vec::new() };
-        for part in self.facts.attachments.get(&id).into_iter().chain(last_step) {
-            ending.keys.extend_from_slice(&part.keys);
-            ending.stale.extend_from_slice(&part.stale);
+        if let Some(list) = self.facts.attachments.get(&id) {
+            ending.keys.clone_from(&list.keys);
+            ending.stale.clone_from(&list.stale);
+        }
+        if let Some(Answer::Attachments(of, step)) = self.advanced.last()
+            && *of == id
+        {
+            ending.keys.extend_from_slice(&step.keys);
+            ending.stale.extend_from_slice(&step.stale);
         }
         Ok(self.searched.insert(ending).stale.clone())
     }
@@ -211,14 +282,26 @@ impl Attempt<'_> {
             return Err(Missing);
         }
 
-        let slice = match known {
-            Some(AttachmentList { next, unchecked, .. }) if !unchecked.is_empty() => {
-                let (next, unchecked) = (next.clone(), unchecked.clone());
-                AttachmentList { next, unchecked, ..AttachmentList::default() }
-            }
-            _ => self.next_attachments(id, known.and_then(|known| known.next.as_deref()))?,
+        let Some(list) = known else {
+            let mut step = self.next_attachments(id, None)?;
+            let (keys, is_last) = (std::mem::take(&mut step.unchecked), step.next.is_none());
+            return self.look_up_keys(id, keys, step, is_last);
         };
-        self.check_keys(id, slice)
+        if list.next.is_some() && !list.is_unsampled() {
+            let step = self.next_attachments(id, list.next.as_deref())?;
+            self.work += step.unchecked.len();
+            self.advanced.push(Answer::Attachments(id, step));
+            return Err(Missing);
+        }
+
+        let keys = Vec::from_iter(list.unchecked.iter().take(SLICE_KEYS).cloned());
+        if keys.len() >= SCANNED_KEYS && !list.is_sparse && !list.is_unsampled() {
+            return Err(self.scan_keys(id, keys));
+        }
+        let is_last = list.next.is_none() && keys.len() == list.unchecked.len();
+        let step =
+            SearchStep { next: list.next.clone(), checked: keys.len(), ..Default::default() };
+        self.look_up_keys(id, keys, step, is_last)
     }
 
     /// The slice of a lease's attachments that begins at `next`, or at the first one.
@@ -226,56 +309,87 @@ impl Attempt<'_> {
         &mut self,
         id: LeaseId,
         next: Option<&[u8]>,
-    ) -> Result<AttachmentList, Missing> {
+    ) -> Result<SearchStep, Missing> {
         let (first, end) = links_of(id);
-        let range = SliceRange {
-            start: next.unwrap_or(&first),
-            end: Some(&end),
+        let range = self.slice_of(next.unwrap_or(&first), &end);
+        self.scan_step(id, &range, SearchStep::of_rows)
+    }
+
+    /// Checks the first of the sorted `keys` with one scan.
+    fn scan_keys(&mut self, id: LeaseId, keys: Vec<Bytes>) -> Missing {
+        let (start, end) = (keys[0].clone(), [&keys[keys.len() - 1][..], b"\0"].concat());
+        let range =
+            SliceRange { limit: SCAN_SLICE_STEPS, keys_only: true, ..self.slice_of(&start, &end) };
+        let check = move |slice| SearchStep::of_scan(id, keys, &slice);
+        if let Ok(step) = self.scan_step(id, &range, check) {
+            self.work += SCAN_SLICE_STEPS;
+            self.advanced.push(Answer::Attachments(id, step));
+        }
+        Missing
+    }
+
+    const fn slice_of<'k>(&self, start: &'k [u8], end: &'k [u8]) -> SliceRange<'k> {
+        SliceRange {
+            start,
+            end: Some(end),
             limit: SLICE_KEYS,
             max_bytes: SLICE_BYTES,
             keys_only: false,
             reverse: false,
             at: self.at,
             cached: CACHED_KEYS,
-        };
-        match self.machine.scan_versioned(&range) {
-            Ok(Lookup::Ready(slice)) => return Ok(AttachmentList::of(slice)),
+        }
+    }
+
+    /// The step that a slice yields. If the slice needs the disk, a job takes the step instead.
+    fn scan_step(
+        &mut self,
+        id: LeaseId,
+        range: &SliceRange<'_>,
+        step: impl FnOnce(VersionedSlice) -> SearchStep + Send + 'static,
+    ) -> Result<SearchStep, Missing> {
+        match self.machine.scan_versioned(range) {
+            Ok(Lookup::Ready(slice)) => return Ok(step(slice)),
             Ok(Lookup::Disk(read)) => {
                 self.work += CACHED_KEYS;
-                let answer = move || Ok(Answer::Attachments(id, AttachmentList::of(read()?)));
-                self.reads.push(Box::new(answer));
+                self.reads.push(Box::new(move || Ok(Answer::Attachments(id, step(read()?)))));
             }
             Err(fault) => self.reads.push(Box::new(|| Err(fault))),
         }
         Err(Missing)
     }
 
-    /// Looks up which keys of a slice still have the lease.
-    fn check_keys(&mut self, id: LeaseId, mut slice: AttachmentList) -> Result<(), Missing> {
+    /// Looks up which of `keys` still have the lease. If the step `is_last`, it ends the search.
+    fn look_up_keys(
+        &mut self,
+        id: LeaseId,
+        keys: Vec<Bytes>,
+        mut step: SearchStep,
+        is_last: bool,
+    ) -> Result<(), Missing> {
         let mut unread = Vec::new();
-        for key in std::mem::take(&mut slice.unchecked) {
+        for key in keys {
             self.work += KEY_WORK;
             if let Some(version) = self.recent.and_then(|recent| recent.version(&key, self.at)) {
-                slice.classify(id, key, version.map(|version| version.lease));
+                step.classify(id, key, version.map(|version| version.lease));
                 continue;
             }
             match self.machine.get_versioned(&key, Some(self.at), 0) {
-                Ok(Lookup::Ready(found)) => slice.classify(id, key, found.map(|it| it.0.lease)),
+                Ok(Lookup::Ready(found)) => step.classify(id, key, found.map(|it| it.0.lease)),
                 Ok(Lookup::Disk(read)) => unread.push((key, read)),
                 Err(fault) => unread.push((key, Box::new(|| Err(fault)))),
             }
         }
 
         if unread.is_empty() {
-            let is_complete = slice.is_complete();
-            self.advanced.push(Answer::Attachments(id, slice));
-            return if is_complete { Ok(()) } else { Err(Missing) };
+            self.advanced.push(Answer::Attachments(id, step));
+            return if is_last { Ok(()) } else { Err(Missing) };
         }
         self.reads.push(Box::new(move || -> Result<Answer, ReadFault> {
             for (key, read) in unread {
-                slice.classify(id, key, read()?.map(|(version, _)| version.lease));
+                step.classify(id, key, read()?.map(|(version, _)| version.lease));
             }
-            Ok(Answer::Attachments(id, slice))
+            Ok(Answer::Attachments(id, step))
         }));
         Err(Missing)
     }
