@@ -73,6 +73,8 @@ pub(crate) struct Task {
     pub reply: Option<(Reply, usize)>,
     /// The request id of the task's WATCH, while the node has not replied.
     pub watching: Option<u64>,
+    /// One of its WATCH requests has had no change up to this revision.
+    pub quiet_through: Option<SequenceNumber>,
     /// Its part of [`Shared::task_bytes`].
     bytes: usize,
 }
@@ -206,6 +208,8 @@ pub(crate) struct Shared {
     pub last_request: u64,
     /// Tasks whose watches the node must answer immediately.
     pub hurried: BTreeSet<TaskId>,
+    /// Tasks that wait until [`Task::quiet_through`] of all tasks is up to date.
+    pub awaiting_quiet: Vec<TaskId>,
     /// The watches of dropped tasks. The node is asked to answer them immediately, so that they no
     /// longer count against its limit.
     pub abandoned: Vec<u64>,
@@ -267,7 +271,7 @@ impl Shared {
         let is_first = self.call(call).is_none_or(|state| state.first_task.is_null());
         let bytes = if is_first { CALL_BYTES } else { size_of_val(&*work) + TASK_BYTES };
         self.task_bytes += bytes;
-        let task = Task { call, reply: None, watching: None, bytes };
+        let task = Task { call, reply: None, watching: None, quiet_through: None, bytes };
         let id = self.tasks.insert(Box::new(task), work);
         self.ready.push_back(id);
         id
@@ -543,6 +547,11 @@ impl Call {
         let earlier = self.shared().tick_by;
         self.shared().tick_by = Some(earlier.unwrap_or(at).min(at));
         self.sleep().await;
+    }
+
+    /// Asks the node which watches have no changes, for [`Task::quiet_through`].
+    pub async fn find_quiet_watches(&self) {
+        self.pause(|shared, task| shared.awaiting_quiet.push(task)).await;
     }
 
     /// Lets the tasks that are ready run first.

@@ -264,6 +264,22 @@ impl Calls {
                 .extend(shared.tasks.get_mut(task).and_then(|task| task.watching.take()));
         }
         shared.abandoned.drain(..).for_each(|id| node.end_wait(id));
+        if !shared.awaiting_quiet.is_empty() {
+            Self::mark_quiet_watches(shared, node);
+        }
+    }
+
+    fn mark_quiet_watches(shared: &mut Shared, node: &mut dyn NodePort) {
+        let revision = node.view().last_seq;
+        let mut quiet = node.quiet_watches().into_iter().peekable();
+        for (id, sent) in &shared.sent {
+            if quiet.next_if_eq(id).is_some()
+                && let Some(task) = shared.tasks.get_mut(sent.task)
+            {
+                task.quiet_through = Some(revision);
+            }
+        }
+        shared.ready.extend(shared.awaiting_quiet.drain(..));
     }
 
     /// Tells the node about a user who is still valid, if an open call has one. The node knows only

@@ -32,6 +32,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const REVISION_BYTES: usize = 4 << 20;
 /// A fragment is smaller than this, unless it has only one event. etcd has the same limit.
 const FRAGMENT_BYTES: u64 = 2 << 20;
+/// The most previous values that one scan reads.
+const RUN_KEYS: usize = 4_096;
 
 /// Selects the events of a watch, and their form.
 #[derive(Clone, Copy, Debug)]
@@ -149,7 +151,8 @@ pub(crate) async fn events(
 
     let end = changes.len();
     let changes = Rc::new(changes);
-    let mut pages = EventPages { changes, at: 0, end, filter, oldest, deleted: None };
+    let mut pages =
+        EventPages { changes, at: 0, end, filter, oldest, deleted: None, is_sparse: false };
     let mut events = Vec::new();
     let mut large = None;
     while let Some(revision) = pages.revision() {
@@ -324,6 +327,8 @@ struct EventPages {
     oldest: SequenceNumber,
     /// The remaining keys of the range delete at `at`.
     deleted: Option<Scan>,
+    /// A scan for previous values has found mostly other keys.
+    is_sparse: bool,
 }
 
 impl EventPages {
@@ -411,6 +416,42 @@ impl EventPages {
         Ok(entries.into_iter().map(event).collect())
     }
 
+    /// The changes at the cursor that have one revision and ascending keys, if one scan is likely to
+    /// be the fastest way to their previous values.
+    fn run<'a>(&self, changes: &'a [Change]) -> Option<&'a [Change]> {
+        if self.is_sparse || !self.needs_previous(&changes[0]) {
+            return None;
+        }
+        let continues =
+            |a: &Change, b: &Change| a.seq == b.seq && a.key < b.key && self.needs_previous(b);
+        let run = changes[..changes.len().min(RUN_KEYS)].chunk_by(continues).next()?;
+        (run.len() > MAX_TXN_READS).then_some(run)
+    }
+
+    /// The events of the first changes of a [run](Self::run), as far as one page has their keys.
+    async fn of_run(&mut self, call: &Call, run: &[Change]) -> Result<Vec<Event>, Status> {
+        let (first, last) = (&run[0], &run[run.len() - 1]);
+        let end = bound(&[&last.key[..], b"\0"].concat()).unwrap_or_default();
+        let mut scan = Scan::new([Read::before((first.key.to_vec(), Some(end)), first.seq)]);
+        let entries = scan.next(call, RUN_KEYS).await?.unwrap_or_default();
+
+        let mut covered = run.len();
+        if !scan.is_at_end() {
+            let last_read = entries.last().map(|entry| &entry.key);
+            covered = run.partition_point(|change| Some(&change.key) <= last_read);
+        }
+        self.is_sparse = covered <= entries.len() / 8;
+        self.at += covered;
+
+        let mut entries = entries.into_iter().peekable();
+        let event = |change: &Change| {
+            while entries.next_if(|entry| entry.key < change.key).is_some() {}
+            let previous = entries.next_if(|entry| entry.key == change.key);
+            self.filter.event(change, previous, self.oldest)
+        };
+        Ok(run[..covered].iter().filter_map(event).collect())
+    }
+
     fn needs_previous(&self, change: &Change) -> bool {
         self.filter.needs_previous(change, self.oldest)
     }
@@ -428,6 +469,9 @@ impl Pages for EventPages {
                 return Box::pin(self.of_range(call, end)).await.map(Some);
             }
             Some(_) => {}
+        }
+        if let Some(run) = self.run(changes) {
+            return Box::pin(self.of_run(call, run)).await.map(Some);
         }
         let most = match self.filter.prev_kv {
             true => MAX_TXN_READS.min(call.view().max_txn_ops),

@@ -139,6 +139,8 @@ pub trait NodePort {
     fn submit(&mut self, command: Command<'_>);
     /// Makes the node answer a watch now, even without a change.
     fn end_wait(&mut self, id: u64);
+    /// The ids of the watches that wait, and have no change up to the last revision. They ascend.
+    fn quiet_watches(&mut self) -> Vec<u64>;
     /// Runs a job outside the event loop. Its result arrives as the value in a reply.
     fn run_scratch_job(&mut self, id: u64, job: ScratchJob);
     /// Computes the slow hash of a password, which arrives as the value in a reply.

@@ -36,6 +36,10 @@ impl<F: FnMut(Command<'_>)> NodePort for FakeNode<F> {
 
     fn end_wait(&mut self, _: u64) {}
 
+    fn quiet_watches(&mut self) -> Vec<u64> {
+        Vec::new()
+    }
+
     fn account(&self, key: AccountKey<'_>) -> Option<Account> {
         let (hash, account) = self.token.clone()?;
         (key == AccountKey::Token(hash)).then_some(account)

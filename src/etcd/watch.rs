@@ -9,6 +9,8 @@
 //!                                      ─▶ the response with R ─▶ all watches continue
 //! ```
 //!
+//! Most watches are *quiet*: they wait at the node, and have no change up to R. They are not woken.
+//!
 //! Invariants:
 //! - Every event before the cursor has been sent. A response never splits a revision.
 //! - A response without events never overtakes an event, and its revision is never older than that
@@ -65,13 +67,16 @@ struct Stream {
     compacted: BTreeMap<i64, MemoryReservation>,
     next_id: i64,
     progress: Option<Progress>,
+    /// The tasks of the watches that wait for the response to a `progress_request`.
+    paused: BTreeSet<TaskId>,
 }
 
 /// A `progress_request` that is not answered yet.
 struct Progress {
     revision: SequenceNumber,
-    /// The watches that may still have events up to this revision.
-    behind: BTreeSet<i64>,
+    /// The watches that may still have events up to this revision. They are unknown until the node
+    /// has named the quiet ones.
+    behind: Option<BTreeSet<i64>>,
 }
 
 struct Watch {
@@ -112,7 +117,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
                 call.send(&canceled(call, cancel.watch_id, &Status::OK));
             }
         } else if request.progress_request.is_some() {
-            stream.borrow_mut().request_progress(call);
+            request_progress(call, &stream).await;
         }
         call.writable().await;
         // A request may wake every watch, so a burst of them must not be served in one turn.
@@ -265,8 +270,22 @@ async fn create_watch(
         pending: call.count(WatchFigure::PendingEvents, 0),
     };
     let task = call.spawn(watch.run());
-    stream.borrow_mut().add(call, id, task, next);
+    stream.borrow_mut().watches.insert(id, (task, next));
+
+    // An unanswered request concerns the new watch, too.
+    let unanswered = stream.borrow_mut().progress.take();
+    if unanswered.is_some() {
+        stream.borrow_mut().wake_paused(call);
+        request_progress(call, stream).await;
+    }
     Ok(())
+}
+
+async fn request_progress(call: &Call, stream: &RefCell<Stream>) {
+    if stream.borrow_mut().begin_progress(call) {
+        call.find_quiet_watches().await;
+        stream.borrow_mut().hurry(call);
+    }
 }
 
 impl Stream {
@@ -289,15 +308,6 @@ impl Stream {
         Ok(self.next_id - 1)
     }
 
-    fn add(&mut self, call: &Call, id: i64, task: TaskId, start: SequenceNumber) {
-        self.watches.insert(id, (task, start));
-        if self.progress.take().is_some() {
-            // The response concerns the new watch, too.
-            self.wake_all(call);
-            self.request_progress(call);
-        }
-    }
-
     fn remove(&mut self, call: &Call, id: i64) {
         self.watches.remove(&id);
         self.caught_up(call, id);
@@ -310,30 +320,45 @@ impl Stream {
         self.remove(call, id);
     }
 
-    fn request_progress(&mut self, call: &Call) {
-        if self.watches.is_empty() {
-            return;
-        }
+    /// Sets the limit for a `progress_request`. Returns false if the request gets no response of its
+    /// own.
+    fn begin_progress(&mut self, call: &Call) -> bool {
         let revision = call.view().last_seq;
         // The client would resume a watch of a future revision too early.
-        if self.watches.values().any(|(_, start)| *start > revision.next()) {
-            return;
+        let has_future = self.watches.values().any(|(_, start)| *start > revision.next());
+        // One response answers two requests for the same revision.
+        if self.watches.is_empty() || has_future || self.limit() == Some(revision) {
+            return false;
         }
-        if self.limit() == Some(revision) {
-            // One response answers both requests.
-            return;
+        self.progress = Some(Progress { revision, behind: None });
+        self.wake_paused(call);
+        true
+    }
+
+    /// Makes all watches that are not quiet send their events up to the limit.
+    fn hurry(&mut self, call: &Call) {
+        let Some(Progress { revision, behind }) = &mut self.progress else { return };
+        let behind = behind.insert(BTreeSet::new());
+        {
+            let shared = &mut *call.shared();
+            for (id, (task, _)) in &self.watches {
+                let quiet_through = shared.tasks.get_mut(*task).and_then(|it| it.quiet_through);
+                if quiet_through < Some(*revision) {
+                    behind.insert(*id);
+                    shared.ready.push_back(*task);
+                    shared.hurried.insert(*task);
+                }
+            }
         }
-        self.wake_all(call);
-        call.shared().hurried.extend(self.watches.values().map(|(task, _)| *task));
-        self.progress = Some(Progress { revision, behind: self.watches.keys().copied().collect() });
         self.caught_up(call, NO_WATCH);
     }
 
     /// Records that a watch has sent its events up to the revision of the `progress_request`.
     fn caught_up(&mut self, call: &Call, id: i64) {
         let is_last = |progress: &mut Progress| {
-            progress.behind.remove(&id);
-            progress.behind.is_empty()
+            let Some(behind) = &mut progress.behind else { return false };
+            behind.remove(&id);
+            behind.is_empty()
         };
         if let Some(Progress { revision, .. }) = self.progress.take_if(is_last) {
             call.send(&WatchResponse {
@@ -341,12 +366,12 @@ impl Stream {
                 watch_id: NO_WATCH,
                 ..WatchResponse::default()
             });
-            self.wake_all(call);
+            self.wake_paused(call);
         }
     }
 
-    fn wake_all(&self, call: &Call) {
-        call.shared().ready.extend(self.watches.values().map(|(task, _)| *task));
+    fn wake_paused(&mut self, call: &Call) {
+        call.shared().ready.extend(std::mem::take(&mut self.paused));
     }
 
     /// The last revision whose events may be sent now.
@@ -480,7 +505,10 @@ impl Watch {
                 stream.caught_up(&self.call, self.id);
             }
             match stream.limit() {
-                Some(limit) if self.next > limit => std::task::Poll::Pending,
+                Some(limit) if self.next > limit => {
+                    stream.paused.insert(self.call.shared().tasks.running_id());
+                    std::task::Poll::Pending
+                }
                 limit => std::task::Poll::Ready(limit.is_some()),
             }
         })

@@ -66,6 +66,10 @@ impl<R: Recorder> NodePort for FakeHost<R> {
 
     fn end_wait(&mut self, _: u64) {}
 
+    fn quiet_watches(&mut self) -> Vec<u64> {
+        Vec::new()
+    }
+
     fn account(&self, _: AccountKey<'_>) -> Option<Account> {
         None
     }

@@ -633,6 +633,12 @@ impl Node {
         self.cx.replica.apply.recent_changes.only_real_deletes_from()
     }
 
+    /// The request ids of the watches of a connection that wait, and have no change up to
+    /// [`Node::last_seq`]. They ascend.
+    pub fn quiet_watches(&mut self, conn: u64) -> Vec<u64> {
+        self.requests.watches.quiet(&self.cx, conn)
+    }
+
     /// Whether only changes of keys take sequence numbers.
     #[must_use]
     pub const fn numbers_keys_only(&self) -> bool {

@@ -212,6 +212,10 @@ impl NodePort for Dispatcher<'_> {
         self.cx.step(self.at, Event::EndWait(Origin { conn: self.conn, request_id }));
     }
 
+    fn quiet_watches(&mut self) -> Vec<u64> {
+        self.cx.service.node_mut().quiet_watches(self.conn)
+    }
+
     fn run_scratch_job(&mut self, request_id: u64, job: ScratchJob) {
         super::scratch_jobs::submit(self.cx, Origin { conn: self.conn, request_id }, job);
     }

@@ -56,6 +56,8 @@ struct Entry {
     last: SequenceNumber,
     added_at: Nanos,
     bytes: usize,
+    /// [`ChangeBuffer::added`] before this entry.
+    position: u64,
     source: Source,
 }
 
@@ -101,6 +103,8 @@ pub struct ChangeBuffer {
     /// The time of the last [`ChangeBuffer::expire`].
     now: Nanos,
     bytes: usize,
+    /// The number of changes that were ever added to `entries`.
+    added: u64,
     from: SequenceNumber,
     through: SequenceNumber,
     /// The part that is being filled, and the sequence number of its first operation. Readers do
@@ -318,7 +322,12 @@ impl ChangeBuffer {
         debug_assert!(first > self.through, "{first} after {}", self.through);
         self.through = last;
         self.bytes += ENTRY_BYTES + bytes;
-        self.entries.push_back(Entry { first, last, added_at: self.now, bytes, source });
+        let position = self.added;
+        self.added += match &source {
+            Source::Batch(_) => last.0 - first.0 + 1,
+            Source::Txn(changes) => changes.len() as u64,
+        };
+        self.entries.push_back(Entry { first, last, added_at: self.now, bytes, position, source });
 
         while self.bytes > self.limit() {
             self.drop_oldest();
@@ -419,6 +428,23 @@ impl ChangeBuffer {
         }
         found.through = found.through.max(self.through);
         found
+    }
+
+    /// Whether a [read](Self::read) would pass many changes of other keys: more than `many` follow,
+    /// and none of the first `sampled` is in the range.
+    pub fn is_sparse(&self, of: &ChangesOf<'_>, many: u64, mut sampled: usize) -> bool {
+        let first = self.entries_from(of.from).next();
+        if first.is_none_or(|entry| self.added - entry.position <= many) {
+            return false;
+        }
+        self.each_from(of.from, |_, key, _| {
+            sampled -= usize::from(!is_inside(key, of));
+            if sampled == 0 || is_inside(key, of) {
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        });
+        sampled == 0
     }
 
     /// Calls `each` for the changes from a sequence number on, with their key, or with the bounds

@@ -5,6 +5,7 @@
 //! ```text
 //!  WATCH ─▶ ready ─┬─ older than the history ────────────────▶ SNAPSHOT_TOO_OLD
 //!            ▲  ▲  ├─ older than the buffer ─▶ search of the sstables ─▶ ready, with its result
+//!            │  │  ├─ few keys, far back in the buffer ─▶ the same search
 //!            │  │  ├─ changes in the buffer ─▶ perhaps a delay ─▶ reply
 //!            │  │  └─ no change yet ─▶ waiting ─┬─ apply has one ──▶ ready
 //!            │  │                               └─ its time ends ──▶ reply: "no change up to M"
@@ -86,6 +87,10 @@ mod waiting;
 
 /// The number of waiting watches that one turn authorizes again after users have changed.
 const AUTHORIZED_PER_TURN: usize = 1_024;
+/// A search by key costs about as much as passing this many changes in the buffer.
+const FAR_CHANGES: u64 = 2_048;
+/// A range with a change among this many is busy, so the buffer fills its replies quickly.
+const SAMPLED_CHANGES: usize = 128;
 
 /// One admitted WATCH request.
 #[derive(Debug)]
@@ -103,6 +108,8 @@ struct Watch {
     was_delayed: bool,
     needs_previous: bool,
     has_waited_for_previous: bool,
+    /// A search by key has failed, or has found its range large. The buffer is then better.
+    prefers_buffer: bool,
     max_bytes: usize,
     received_at: Nanos,
     /// It is answered at this time, even without changes.
@@ -198,6 +205,13 @@ impl Watches {
         true
     }
 
+    /// The request ids of the watches of a connection that wait, and have no change up to now.
+    /// They ascend.
+    pub fn quiet(&mut self, cx: &Context, conn: u64) -> Vec<u64> {
+        self.ready.extend(self.waiting.take_changed(cx.now, &cx.replica.apply.recent_changes));
+        self.waiting.quiet_through(cx.replica.machine().last_seq(), conn)
+    }
+
     fn ask_for_history(&mut self, cx: &mut Context) {
         let is_due = !cx.replica.leads() && self.ask_at <= cx.now;
         if is_due && forwarding::request_entry(cx, WriteBatch::floor(SequenceNumber::ZERO)) {
@@ -256,6 +270,7 @@ impl Watches {
             was_delayed: false,
             needs_previous: with_previous,
             has_waited_for_previous: false,
+            prefers_buffer: false,
             max_bytes,
             received_at,
             until,
@@ -385,7 +400,7 @@ impl Watches {
             }
             return self.waiting.add(watch);
         }
-        if is_recent {
+        if is_recent && !self.prefers_search(cx, &watch) {
             let found = cx.replica.apply.recent_changes.read(&watch.question(last), steps);
             // A delay would add nothing to a reply that is full.
             let can_grow = found.through >= last
@@ -408,14 +423,26 @@ impl Watches {
         match cx.replica.machine().changes(&watch.question(last)) {
             Ok(Lookup::Ready(found)) => {
                 *steps = steps.saturating_sub(SCAN_SLICE_STEPS / 4);
+                watch.prefers_buffer = found.through < last;
                 self.changes_found(cx, watch, found.into(), steps);
             }
             Ok(Lookup::Disk(_)) => {
                 ticket.set_state(State::Local(Stage::ReadJob));
                 self.searches.add(watch);
             }
+            Err(_) if is_recent => self.ready.extend([Watch { prefers_buffer: true, ..watch }]),
             Err(fault) => watch_failed(cx, &watch, &fault),
         }
+    }
+
+    /// Whether a search by key should find the changes of a watch, although the buffer has them.
+    /// After a failover, thousands of watches would otherwise each pass the whole buffer.
+    fn prefers_search(&self, cx: &Context, watch: &Watch) -> bool {
+        let question = watch.question(cx.replica.machine().last_seq());
+        !watch.prefers_buffer
+            && cx.replica.apply.recent_changes.is_sparse(&question, FAR_CHANGES, SAMPLED_CHANGES)
+            && !cx.replica.is_stopping()
+            && !self.searches.is_known_as_large(&watch.range)
     }
 
     /// Answers a watch with these changes. If there are none, the watch continues after them.
@@ -507,8 +534,16 @@ impl Watches {
 
     fn take_searches(&mut self, cx: &mut Context) {
         while let Some((range, output)) = self.searches.take_result() {
+            // The buffer serves the watches that it can, unless the search was quick and has worked.
+            let mut recent = Vec::new();
+            if !matches!(output, Some(Ok(_))) {
+                recent = self.searches.take_from(&range, cx.replica.apply.recent_changes.from());
+            }
+            let was_wanted = recent.is_empty();
+            self.ready.extend(recent.into_iter().map(|it| Watch { prefers_buffer: true, ..it }));
+
             let Some(mut found) = output else {
-                self.searches.is_large(&range);
+                self.searches.is_large(&range, was_wanted);
                 continue;
             };
             if beachdb_base::planted!(ChangesLostAfterJob)

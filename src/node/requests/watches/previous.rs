@@ -87,6 +87,10 @@ impl Previous {
         steps: &mut usize,
     ) -> Added {
         let first = found.changes[0].seq;
+        if found.changes.get(MAX_REVISION_KEYS).is_some_and(|change| change.seq == first) {
+            return Added::Impossible;
+        }
+
         let is_job_closed = self.job.is_some() || self.next.list.len() >= MAX_KEYS;
         let mut keys = BTreeSet::new();
         let mut before = Vec::new();

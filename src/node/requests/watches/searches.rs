@@ -108,15 +108,28 @@ impl Searches {
     }
 
     /// Moves a search to the queue of large ones. Its client may have left only briefly, so a
-    /// search without watches is kept if no other one is large.
-    pub fn is_large(&mut self, range: &KeyRange) {
+    /// search without watches is kept if it `was_wanted`, and no other one is large.
+    pub fn is_large(&mut self, range: &KeyRange, was_wanted: bool) {
         let is_next = self.queue.keys().all(|(size, _)| *size == Size::Small)
             && self.running.iter().all(|(size, ..)| *size == Size::Small);
-        if self.searches[range].watches.is_empty() && !is_next {
+        if self.searches[range].watches.is_empty() && !(was_wanted && is_next) {
             self.searches.remove(range);
         } else {
             self.queue(range, Size::Large);
         }
+    }
+
+    /// Whether the search of this range waits or runs as a large one.
+    pub fn is_known_as_large(&self, range: &KeyRange) -> bool {
+        let place = self.searches.get(range).and_then(|search| search.place);
+        let runs = self.running.iter().any(|(size, of, _)| *size == Size::Large && of == range);
+        runs || matches!(place, Some((Size::Large, _)))
+    }
+
+    /// Takes out the watches of a running search that need no change before `from`.
+    pub fn take_from(&mut self, range: &KeyRange, from: SequenceNumber) -> Vec<Watch> {
+        let owners = self.searches[range].watches.iter().copied();
+        self.take_all(owners.filter(|owner| self.watches[owner].next >= from).collect())
     }
 
     /// A search has ended. Returns from where on it has searched, and its watches.

@@ -76,6 +76,15 @@ impl Waiting {
         Some(watch)
     }
 
+    /// The request ids of a connection's watches, if it is known that they have no change up to
+    /// `seq`.
+    pub fn quiet_through(&self, seq: SequenceNumber, conn: u64) -> Vec<u64> {
+        if self.seen < seq {
+            return Vec::new();
+        }
+        self.watches.range(Origin::all_of(conn)).map(|(owner, _)| owner.request_id).collect()
+    }
+
     /// When the first watch stops waiting.
     pub fn next_end(&self) -> Option<Nanos> {
         let end = self.ends.first().map(|(at, _)| *at);
