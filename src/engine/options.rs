@@ -6,7 +6,7 @@ use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN
 use beachdb_env::File;
 use beachdb_sstable::builder::BLOCK_BYTES_RANGE;
 use beachdb_sstable::filter::MAX_BITS_PER_KEY;
-use beachdb_sstable::{BuildOptions, Compression, TableBuilder};
+use beachdb_sstable::{BuildOptions, Compression, Pages, TableBuilder};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -37,6 +37,8 @@ pub struct EngineOptions {
     pub compression: Compression,
     /// Capacity of the block cache, which includes the indexes and filters of open sstables.
     pub cache_bytes: u64,
+    /// The memory pages of the block cache.
+    pub cache_pages: Pages,
     /// The largest number of sstables that are open at the same time.
     pub max_open_tables: usize,
     /// After the manifest has grown by this many bytes, a new one replaces it.
@@ -56,6 +58,7 @@ impl EngineOptions {
             bits_per_key: 10,
             compression: Compression::None,
             cache_bytes: DEFAULT_CACHE_BYTES,
+            cache_pages: Pages::Small,
             max_open_tables: MAX_OPEN_TABLES,
             manifest_rotate_bytes: MANIFEST_ROTATE_BYTES,
             compaction: CompactionOptions::default(),

@@ -44,6 +44,9 @@ use std::sync::Arc;
 
 /// The builder buffers this many bytes before it writes to the file.
 pub(crate) const WRITE_CHUNK_BYTES: usize = 1 << 20;
+/// One call writes at most this much. Linux fills the page cache in pieces as large as a write, and
+/// lets no other thread onto the core meanwhile.
+const WRITE_CALL_BYTES: usize = 128 << 10;
 /// Default payload size of data blocks.
 pub(crate) const DEFAULT_BLOCK_BYTES: usize = 4096;
 /// Default number of entries between restart points.
@@ -395,7 +398,9 @@ impl TableBuilder {
     /// Writes the buffered output to the file, without a sync.
     fn write_out(&mut self) -> Result<(), TableError> {
         let len = self.out.len() as u64;
-        let written = self.file.write_at(self.written, &self.out);
+        let mut pieces = self.out.chunks(WRITE_CALL_BYTES).zip((0..).step_by(WRITE_CALL_BYTES));
+        let written =
+            pieces.try_for_each(|(piece, at)| self.file.write_at(self.written + at, piece));
         if let Err(error) = written.and_then(|()| self.file.write_behind(self.written, len)) {
             self.poisoned = true;
             return Err(error.into());

@@ -33,7 +33,7 @@
 //! [`BlockCache::forget`] frees its memory at once.
 
 use super::block::Block;
-use super::frames::{CHUNK_BYTES, Frames};
+use super::frames::{CHUNK_BYTES, Frames, Pages};
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -99,6 +99,8 @@ pub struct CacheStats {
 #[derive(Debug)]
 pub struct BlockCache {
     capacity: AtomicU64,
+    /// See [`BlockCache::limit_blocks`].
+    most_block_bytes: AtomicU64,
     charged: AtomicU64,
     frames: Arc<Frames>,
     shards: Box<[Mutex<Shard>]>,
@@ -108,13 +110,20 @@ impl BlockCache {
     /// A cache of at most `capacity` bytes; 0 keeps nothing.
     #[must_use]
     pub fn new(capacity: u64) -> Arc<Self> {
+        Self::with_pages(capacity, Pages::default())
+    }
+
+    /// Like [`Self::new`], with a choice of the memory's pages.
+    #[must_use]
+    pub fn with_pages(capacity: u64, pages: Pages) -> Arc<Self> {
         let shards = (capacity / SHARD_BYTES_MIN).clamp(1, SHARDS_MAX);
         let shards = 1 << shards.ilog2();
         let shard = || Mutex::new(Shard::new(capacity / shards, ghosts_for(capacity / shards)));
         Arc::new(Self {
             capacity: AtomicU64::new(capacity),
+            most_block_bytes: AtomicU64::new(u64::MAX),
             charged: AtomicU64::new(0),
-            frames: Arc::default(),
+            frames: Arc::new(Frames::new(pages)),
             shards: (0..shards).map(|_| shard()).collect(),
         })
     }
@@ -128,14 +137,34 @@ impl BlockCache {
     /// Changes the capacity, and evicts the excess. It is too slow for the event loop. The number
     /// of shards does not change.
     pub fn resize(&self, capacity: u64) {
-        while self.capacity() != capacity {
-            let step = capacity.max(self.capacity().saturating_sub(SHRINK_STEP_BYTES));
-            self.capacity.store(step, Ordering::Relaxed);
-            self.rebound();
-        }
+        self.move_bound(&self.capacity, capacity);
         let ghosts = ghosts_for(capacity / self.shards.len() as u64);
         for shard in &self.shards {
             lock(shard).ghosts = vec![0; ghosts];
+        }
+    }
+
+    /// Lets blocks take at most `bytes`, even if the capacity is larger. It is too slow for the
+    /// event loop.
+    pub fn limit_blocks(&self, bytes: u64) {
+        self.move_bound(&self.most_block_bytes, bytes);
+    }
+
+    /// Sets the capacity or the limit of the blocks, and returns the excess to the system.
+    fn move_bound(&self, bound: &AtomicU64, bytes: u64) {
+        if bytes < bound.load(Ordering::Relaxed) {
+            // The policy would leave a few blocks in each chunk of memory.
+            let is_beyond = self.frames.beyond(bytes);
+            self.remove_all(|slot| slot.block.as_ref().is_some_and(|it| is_beyond(it.payload())));
+        }
+        let mut step = self.stats().bytes + self.charged();
+        loop {
+            step = bytes.max(step.saturating_sub(SHRINK_STEP_BYTES));
+            bound.store(step, Ordering::Relaxed);
+            self.rebound();
+            if step == bytes {
+                return;
+            }
         }
     }
 
@@ -167,6 +196,7 @@ impl BlockCache {
             let mut shard = lock(shard);
             // Read under the lock, so that the last of several concurrent callers sees all charges.
             let left = self.capacity().saturating_sub(self.charged());
+            let left = left.min(self.most_block_bytes.load(Ordering::Relaxed));
             shard.capacity = (left / self.shards.len() as u64) as usize;
             shard.evict_for(0);
         }
@@ -263,8 +293,14 @@ impl BlockCache {
     /// Frees the blocks of a removed sstable. It visits every block, which is too slow for the
     /// event loop.
     pub fn forget(&self, number: u64) {
+        self.remove_all(|slot| slot.number == number);
+    }
+
+    fn remove_all(&self, is_removed: impl Fn(&Slot) -> bool) {
         for shard in &self.shards {
-            lock(shard).forget(number);
+            let blocks = lock(shard).remove_all(&is_removed);
+            // Their memory may return to the system, which is too slow for the lock.
+            drop(blocks);
         }
     }
 
@@ -521,9 +557,9 @@ impl Shard {
     }
 
     /// Frees a slot that is in no queue any more.
-    fn remove(&mut self, id: u32) {
+    fn remove(&mut self, id: u32) -> Option<Block> {
         let slot = &mut self.slots[id as usize];
-        slot.block = None;
+        let block = slot.block.take();
         let hash = hash(slot.number, slot.offset);
         self.free.push(id);
         let mask = self.table.len() - 1;
@@ -548,15 +584,17 @@ impl Shard {
             }
         }
         self.table[hole] = (0, 0);
+        block
     }
 
-    fn forget(&mut self, number: u64) {
+    fn remove_all(&mut self, is_removed: impl Fn(&Slot) -> bool) -> Vec<Block> {
+        let mut blocks = Vec::new();
         for in_main in [false, true] {
             let queue = if in_main { &mut self.main } else { &mut self.small };
             let mut gone = Vec::new();
             let slots = &self.slots;
             queue.retain(|&id| {
-                let stays = slots[id as usize].number != number;
+                let stays = !is_removed(&slots[id as usize]);
                 if !stays {
                     gone.push(id);
                 }
@@ -565,9 +603,10 @@ impl Shard {
             for id in gone {
                 let weight = self.slots[id as usize].weight;
                 *(if in_main { &mut self.main_bytes } else { &mut self.small_bytes }) -= weight;
-                self.remove(id);
+                blocks.extend(self.remove(id));
             }
         }
+        blocks
     }
 }
 
@@ -710,6 +749,31 @@ mod tests {
             assert_eq!(stats.capacity, mib << 20);
             assert!(stats.bytes >= (mib << 20) / 10 * 9, "it is used: {stats:?}");
         }
+    }
+
+    #[test]
+    fn a_limit_of_the_blocks_returns_memory_to_the_system_until_it_is_lifted() {
+        let cache = BlockCache::new(32 << 20);
+        let fill = || {
+            // Every other block is used again, so the policy alone would keep some in each chunk.
+            for i in (0..7_000).chain((0..7_000).step_by(2)) {
+                if cache.get(1, i * 4108, Fetch::Point).is_none() {
+                    cache.insert(1, i * 4108, &block(1, i * 4108, 4_000), Fetch::Point, true);
+                }
+            }
+            check(&cache);
+        };
+        fill();
+        assert!(cache.frames.mapped_bytes() > 24 << 20);
+        cache.limit_blocks(8 << 20);
+        assert!(cache.frames.mapped_bytes() <= (8 << 20) + CHUNK_BYTES);
+        fill();
+        let stats = cache.stats();
+        assert!((7 << 20..=8 << 20).contains(&stats.bytes), "{stats:?}");
+        assert_eq!(stats.capacity, 32 << 20);
+        cache.limit_blocks(u64::MAX);
+        fill();
+        assert!(cache.stats().bytes > 24 << 20);
     }
 
     /// A cache that is smaller than a chunk of frames allocates none.

@@ -1,4 +1,4 @@
-//! [`Frames`]: memory for cached blocks, in large pages.
+//! [`Frames`]: memory for cached blocks, in chunks that return to the system.
 //!
 //! ```text
 //!   chunk 0 │ frame │ frame │ free  │ frame │ … 512 of 4 KiB
@@ -9,6 +9,8 @@
 //! memory. On a virtual machine, translating the address of a 4 KiB page takes longer than the
 //! read. On the reference machine, an access within 128 MiB takes 325 ns, or 178 ns with 2 MiB
 //! pages. Allocators leave the page size to the system, which uses large pages only on request.
+//! But the first touch of a large page occupies a core for up to milliseconds, so a server with
+//! few cores would delay requests. The owner therefore chooses the [`Pages`].
 //!
 //! Invariants:
 //! - A frame is written once, by the thread that claimed it, before it is shared. A chunk lives as
@@ -19,6 +21,7 @@
 use bytes::Bytes;
 use nix::sys::mman::{self, MapFlags, ProtFlags};
 use std::alloc::{Layout, handle_alloc_error};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZero;
 use std::ptr::NonNull;
@@ -30,12 +33,23 @@ const FRAME_BYTES: usize = 4 << 10;
 pub(super) const CHUNK_BYTES: usize = 2 << 20;
 const FRAMES: usize = CHUNK_BYTES / FRAME_BYTES;
 
+/// The size of the memory pages for cached blocks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Pages {
+    /// The cache grows without pauses.
+    #[default]
+    Small,
+    /// Hits are faster, if the system offers large pages.
+    Large,
+}
+
 /// An allocator of memory for cached blocks.
 #[derive(Debug, Default)]
 pub(super) struct Frames(Mutex<Chunks>);
 
 #[derive(Debug, Default)]
 struct Chunks {
+    pages: Pages,
     /// `None` for a chunk that was returned to the system.
     chunks: Vec<Option<Chunk>>,
     /// No chunk before this one has a free frame.
@@ -72,6 +86,10 @@ const fn is_framed(len: usize) -> bool {
 }
 
 impl Frames {
+    pub fn new(pages: Pages) -> Self {
+        Self(Mutex::new(Chunks { pages, ..Chunks::default() }))
+    }
+
     /// The memory that a copy of a payload of `len` bytes takes.
     pub const fn bytes_for(len: usize) -> usize {
         if is_framed(len) { FRAME_BYTES } else { len }
@@ -92,6 +110,21 @@ impl Frames {
         Bytes::from_owner(Frame { frames, chunk, index, memory, len })
     }
 
+    /// Returns a test for payloads that keep memory beyond the first `bytes` from the system.
+    pub fn beyond(&self, bytes: u64) -> impl Fn(&[u8]) -> bool + use<> {
+        let needed = bytes.div_ceil(CHUNK_BYTES as u64) as usize;
+        let frames = self.lock();
+        let surplus = frames.chunks.iter().flatten().skip(needed);
+        let surplus = BTreeSet::from_iter(surplus.map(|it| it.memory.addr().get() / CHUNK_BYTES));
+        move |payload| surplus.contains(&(payload.as_ptr().addr() / CHUNK_BYTES))
+    }
+
+    /// The memory that is taken from the system.
+    #[cfg(test)]
+    pub fn mapped_bytes(&self) -> usize {
+        self.lock().chunks.iter().flatten().count() * CHUNK_BYTES
+    }
+
     /// Ignores poisoning: no update can fail halfway, so the state is consistent after a panic.
     fn lock(&self) -> MutexGuard<'_, Chunks> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -108,7 +141,9 @@ impl AsRef<[u8]> for Frame {
 
 impl Drop for Frame {
     fn drop(&mut self) {
-        self.frames.lock().release(self.chunk, self.index);
+        let unused = self.frames.lock().release(self.chunk, self.index);
+        // Unmapping is slow, so it happens without the lock.
+        drop(unused);
     }
 }
 
@@ -127,31 +162,31 @@ impl Chunks {
         if at == self.chunks.len() {
             self.chunks.push(None);
         }
-        let chunk = self.chunks[at].get_or_insert_with(Chunk::new);
+        let chunk = self.chunks[at].get_or_insert_with(|| Chunk::new(self.pages));
         self.empty = self.empty.filter(|empty| *empty != at);
         let (index, memory) = chunk.claim();
         (at, index, memory)
     }
 
-    fn release(&mut self, at: usize, index: usize) {
+    /// Frees a frame. Returns a chunk that is no longer needed.
+    fn release(&mut self, at: usize, index: usize) -> Option<Chunk> {
         let chunk = self.chunks[at].as_mut().expect("it has a claimed frame");
         chunk.claimed[index / 64] &= !(1 << (index % 64));
         chunk.count -= 1;
         self.first_free = self.first_free.min(at);
         if chunk.count > 0 {
-            return;
+            return None;
         }
         // Keep one empty chunk for the next block.
-        if let Some(other) = self.empty.replace(at) {
-            self.empty = Some(at.min(other));
-            self.chunks[at.max(other)] = None;
-        }
+        let other = self.empty.replace(at)?;
+        self.empty = Some(at.min(other));
+        self.chunks[at.max(other)].take()
     }
 }
 
 impl Chunk {
     /// Maps a chunk directly, because the allocator might not return freed memory to the system.
-    fn new() -> Self {
+    fn new(#[cfg_attr(not(target_os = "linux"), expect(unused))] pages: Pages) -> Self {
         let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
         // Twice as much, so that an aligned chunk is in it; the rest is given back untouched.
         let length = const { NonZero::new(2 * CHUNK_BYTES).unwrap() };
@@ -172,7 +207,13 @@ impl Chunk {
             mman::munmap(memory.add(CHUNK_BYTES).cast(), CHUNK_BYTES - before).ok();
             // If the system has no large page, or knows none, everything works with small ones.
             #[cfg(target_os = "linux")]
-            mman::madvise(memory.cast(), CHUNK_BYTES, mman::MmapAdvise::MADV_HUGEPAGE).ok();
+            {
+                let advice = match pages {
+                    Pages::Small => mman::MmapAdvise::MADV_NOHUGEPAGE,
+                    Pages::Large => mman::MmapAdvise::MADV_HUGEPAGE,
+                };
+                mman::madvise(memory.cast(), CHUNK_BYTES, advice).ok();
+            }
             memory
         };
         Self { memory, claimed: [0; FRAMES / 64], count: 0 }
@@ -207,7 +248,7 @@ mod tests {
     use super::*;
 
     fn chunks(frames: &Frames) -> usize {
-        frames.lock().chunks.iter().flatten().count()
+        frames.mapped_bytes() / CHUNK_BYTES
     }
 
     #[test]

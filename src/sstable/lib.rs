@@ -64,6 +64,7 @@ pub use dense::DenseProperties;
 pub use error::{Fault, TableError};
 pub use filter::{BloomFilter, Probe};
 pub use format::{Compression, Properties};
+pub use frames::Pages;
 pub use iter::TableIter;
 pub use sequence_iter::SequenceIter;
 pub use sequences::SequenceIndex;

@@ -108,7 +108,7 @@ use beachdb_base::limits::{
     DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN_TABLES, SEGMENTS_AT_OPEN,
 };
 use beachdb_env::{Env, LockGuard, Timer, os};
-use beachdb_sstable::Compression;
+use beachdb_sstable::{Compression, Pages};
 use beachdb_wal::{self as wal, LogKind, RecoveryReport};
 use bytes::Bytes;
 use commit::{Commit, Log};
@@ -331,6 +331,7 @@ impl Db {
                 bits_per_key: options.bits_per_key,
                 compression: options.compression,
                 cache_bytes: options.cache_bytes,
+                cache_pages: Pages::Large,
                 max_open_tables: options.max_open_tables,
                 compaction: CompactionOptions { table_bytes: sizes.table, ..options.compaction },
                 ..EngineOptions::new(path.join(ENGINE_DIR))

@@ -308,6 +308,7 @@ pub(super) fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<E
     let engine_options = EngineOptions {
         memtable_bytes: options.memtable_bytes,
         cache_bytes: options.cache_bytes,
+        cache_pages: beachdb_sstable::Pages::Large,
         max_open_tables: options.max_open_tables,
         ..EngineOptions::new(path.join(ENGINE_DIR))
     };

@@ -25,7 +25,7 @@ const TABLES_PER_JOB: usize = 8;
 const JOB_NS: u64 = 50_000_000;
 /// The pause after a job.
 const PAUSE_NS: u64 = 1_000_000_000;
-/// The least time between two jobs that repeat earlier samples.
+/// The least time between two jobs that repeat earlier samples, unless the samples are outdated.
 const REPEAT_NS: u64 = 10_000_000_000;
 /// A memtable is flushed early if the data that it hides reaches two limits: `gain` times its own
 /// size, and `1 / share` of a full sstable. Without writers, no other flush will free that space.
@@ -41,9 +41,20 @@ pub(crate) struct TableSamples {
     as_of: SequenceNumber,
     /// The puts among which the samples of the present were taken, without the reserved keys.
     present_puts: u64,
+    /// Its bytes without compression.
+    raw_bytes: u64,
 }
 
 impl TableSamples {
+    fn live_bytes(&self) -> u64 {
+        self.samples.iter().filter(|(sample, _)| sample.end.is_none()).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Whether all samples have ended, so that a repetition would find the same.
+    fn is_final(&self) -> bool {
+        !self.samples.is_empty() && self.live_bytes() == 0
+    }
+
     /// Estimates the keys whose value is still in this sstable at `flushed`.
     fn live_keys(&self, flushed: SequenceNumber) -> u64 {
         let (mut all, mut live) = (0, 0);
@@ -69,12 +80,20 @@ fn present_puts(sstable: &LiveTable) -> u64 {
     entries.unwrap_or(sstable.meta.entries).saturating_sub(sstable.meta.deletes)
 }
 
+/// About how much memory all blocks of an sstable would take. It reads nothing.
+fn raw_bytes(sstable: &LiveTable) -> u64 {
+    let raw = sstable.if_open(|it| it.properties().raw_key_bytes + it.properties().raw_value_bytes);
+    raw.unwrap_or(0).max(sstable.meta.bytes)
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Census {
     /// By file number.
     tables: BTreeMap<u64, TableSamples>,
     next_job: Nanos,
     next_repeat: Nanos,
+    /// The last repetition has found much less live data than its earlier samples.
+    is_outdated: bool,
     /// The next sstable to compare with the memtable.
     next_compared: u64,
 }
@@ -84,6 +103,10 @@ impl Census {
     #[inline]
     pub fn tick(&mut self, cx: &mut Context, now: Nanos, is_quiet: bool) {
         if self.next_job <= now {
+            // The writers have left, so the estimate can catch up.
+            if is_quiet && std::mem::take(&mut self.is_outdated) {
+                self.next_repeat = now;
+            }
             self.start(cx, now, 0);
             self.compare_with_memtable(cx, TABLES_PER_JOB, is_quiet);
         }
@@ -145,8 +168,10 @@ impl Census {
         let (version, as_of) = (Arc::clone(cx.versions.current()), durable.last_seq);
         let may_repeat = self.next_repeat <= now;
         let sampled_at = |it: &LiveTable| self.tables.get(&it.meta.number).map(|it| it.as_of);
-        let is_due =
-            |it: &&Arc<LiveTable>| sampled_at(it).is_none_or(|at| may_repeat && at < as_of);
+        let is_due = |it: &&Arc<LiveTable>| {
+            let known = self.tables.get(&it.meta.number);
+            known.is_none_or(|it| may_repeat && it.as_of < as_of && !it.is_final())
+        };
         let mut due: Vec<_> = version.tables().filter(is_due).cloned().collect();
         if due.is_empty() {
             return;
@@ -175,7 +200,9 @@ impl Census {
                 let present_puts = counted.unwrap_or_else(|| {
                     present_puts(&sstable).saturating_sub(reserved_puts(&sstable).unwrap_or(0))
                 });
-                tables.push((sstable.meta.number, TableSamples { samples, as_of, present_puts }));
+                let raw_bytes = raw_bytes(&sstable);
+                let samples = TableSamples { samples, as_of, present_puts, raw_bytes };
+                tables.push((sstable.meta.number, samples));
                 if clock.now().since(began) > JOB_NS {
                     break;
                 }
@@ -186,7 +213,14 @@ impl Census {
 
     /// Keeps the samples that a job has taken, by file number.
     pub fn add_samples(&mut self, tables: Vec<(u64, TableSamples)>, now: Nanos) {
-        self.tables.extend(tables);
+        let (mut before, mut after) = (0, 0);
+        for (number, samples) in tables {
+            let live = samples.live_bytes();
+            if let Some(earlier) = self.tables.insert(number, samples) {
+                (before, after) = (before + earlier.live_bytes(), after + live);
+            }
+        }
+        self.is_outdated |= after < before / 4 * 3;
         self.next_job = now.plus(PAUSE_NS);
     }
 
@@ -213,6 +247,18 @@ impl Census {
             None => present_puts(sstable),
         };
         cx.versions.current().tables().map(keys).sum()
+    }
+
+    /// For each sstable, the memory that its live versions take in blocks. An sstable without
+    /// samples counts with its whole file.
+    pub fn live_block_bytes(&self, cx: &Context) -> impl Iterator<Item = u64> {
+        cx.versions.current().tables().map(|sstable| {
+            let Some(live) = self.bytes(sstable, |it| it.end.is_none()) else {
+                return sstable.meta.bytes;
+            };
+            let raw = self.tables[&sstable.meta.number].raw_bytes;
+            (u128::from(live) * u128::from(raw) / u128::from(sstable.meta.bytes.max(1))) as u64
+        })
     }
 
     /// The totals, apart from the log.

@@ -19,7 +19,7 @@ pub(crate) struct TableDir {
 
 impl TableDir {
     pub fn new(disk: Arc<dyn Disk>, options: &EngineOptions) -> Self {
-        let blocks = BlockCache::new(options.cache_bytes);
+        let blocks = BlockCache::with_pages(options.cache_bytes, options.cache_pages);
         let cache = TableCache::new(Arc::clone(&disk), blocks, options.max_open_tables);
         Self { disk, cache, path: options.dir.clone() }
     }
