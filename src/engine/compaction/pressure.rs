@@ -44,7 +44,7 @@ pub enum StallReason {
     Level0,
     /// Debt of compaction.
     Debt,
-    /// A full disk: nothing can be flushed.
+    /// A disk that is full, or that fills faster than old versions leave it.
     Space,
     /// Any of the first three, on other replicas.
     Followers,
@@ -81,6 +81,13 @@ impl Pressure {
         most
     }
 
+    /// The pressure that admits so many bytes per second, to save space. It may be above 1.
+    #[must_use]
+    pub fn for_space(bytes_per_s: u64) -> Self {
+        let value = (RATE_AT_FULL as f64 / bytes_per_s.max(1) as f64).sqrt();
+        Self { value, reason: StallReason::Space }
+    }
+
     /// Encodes the pressure for another replica. It rounds up, so only no pressure becomes 0.
     #[must_use]
     pub fn to_byte(self) -> u8 {
@@ -102,7 +109,7 @@ impl Pressure {
     /// The pressure, from 0 (no delay) to 1 (writes stop).
     #[must_use]
     pub const fn value(self) -> f64 {
-        self.value
+        self.value.min(1.0)
     }
 
     /// The highest of the measures. It is meaningless if the pressure is 0.

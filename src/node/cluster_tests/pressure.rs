@@ -1,4 +1,4 @@
-//! Writers are slowed down for followers whose flushes and compactions lag.
+//! Writers are slowed down for followers whose flushes and compactions lag, and for space.
 
 use super::*;
 use beachdb_env::Lane;
@@ -66,4 +66,45 @@ fn what_a_removed_follower_said_does_not_slow_down_who_is_left() {
     cluster.pass(1_000);
     let ms = time_of_writes(&mut cluster, leader);
     assert!(ms < 30, "{ms} ms");
+}
+
+#[test]
+#[ignore = "long"]
+fn writers_that_outrun_the_history_are_slowed_down_and_not_refused() {
+    let (mut cluster, alone) = Cluster::with_leader(1, |config| {
+        config.reserve_bytes = 8 << 20;
+        config.memtable_bytes = 1 << 20;
+        config.segment_bytes = 1 << 20;
+        config.log_bytes_before_flush = 2 << 20;
+    });
+    cluster.shrink_disk(alone, 64 << 20);
+    let overwrite = |cluster: &mut Cluster| {
+        let value = "v".repeat(32 << 10);
+        let puts =
+            Vec::from_iter((0..16).map(|n| cluster.send_put(alone, &format!("{n}"), &value)));
+        for put in puts {
+            let answer = cluster.answer(alone, put);
+            assert!(matches!(answer, Response::Written { .. }), "{answer:?}");
+        }
+    };
+    let pressure = |cluster: &Cluster| cluster.node(alone).engine_stats().write_pressure;
+
+    // The compactions are slow: they run only once a second.
+    let mut most: f64 = 0.0;
+    let mut next_compaction = cluster.now();
+    for _ in 0..300 {
+        let is_due = next_compaction <= cluster.now();
+        if is_due {
+            next_compaction = cluster.now().plus(1_000_000_000);
+        }
+        cluster.hold(alone, Lane::Compact, !is_due);
+        overwrite(&mut cluster);
+        cluster.pass(10);
+        most = most.max(pressure(&cluster));
+    }
+    assert!(most > 0.0 && cluster.node(alone).engine_stats().stalls.space_ms > 0);
+
+    cluster.hold(alone, Lane::Compact, false);
+    cluster.pass(30_000);
+    assert_eq!(pressure(&cluster), 0.0, "it ends with its cause");
 }

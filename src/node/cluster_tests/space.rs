@@ -303,7 +303,8 @@ fn last_write_may_be_the_delete_that_frees_the_disk() {
         while !is_read_only(&cluster, node) {
             while !is_read_only(&cluster, node) {
                 let key = format!("key-{}", keys.next().unwrap());
-                cluster.send_put(node, &key, &"x".repeat(8_000));
+                let put = cluster.send_put(node, &key, &"x".repeat(8_000));
+                cluster.answer(node, put);
             }
             cluster.pass(10_000);
         }

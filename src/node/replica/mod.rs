@@ -32,7 +32,7 @@ use beachdb_base::usage;
 use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term,
 };
-use beachdb_engine::JobOutcome;
+use beachdb_engine::{JobOutcome, Pressure};
 use beachdb_env::JobId;
 use beachdb_env::{Completion, Env};
 use beachdb_proto::documents::HistoryCut;
@@ -313,7 +313,12 @@ impl Replica {
             }
             // A node in conflict still leads its own log, which must not reach its old learners.
             RaftAction::Send { .. } if core.lifecycle.state() == NodeState::Conflict => {}
-            RaftAction::Send { message, after } => io.send(core, step, message, after),
+            RaftAction::Send { mut message, after } => {
+                if let Body::AppendReply(reply) = &mut message.body {
+                    reply.pressure = self.space.pressure(core).to_byte();
+                }
+                io.send(core, step, message, after);
+            }
             RaftAction::Proposed { first, term } => {
                 step.consequences.answer = Ok(Some(step::Placement { first, term }));
             }
@@ -727,10 +732,15 @@ impl Replica {
             return;
         }
         if self.has_space_for_renewals() {
-            self.apply.lease_clock.take_renewals(renewals, urgency);
+            self.apply.lease_clock.take_renewals(now, renewals, urgency);
         } else {
             self.apply.lease_clock.keep_unlogged(&self.core, now, &renewals.ids);
         }
+    }
+
+    /// See [`Space::pressure`].
+    pub fn pressure(&self) -> Pressure {
+        self.space.pressure(&self.core)
     }
 
     /// See [`Space::has_space_for_renewals`].

@@ -15,6 +15,9 @@
 //! users, because they can stop the user who fills the disk. Renewals of leases may use a part of
 //! the reserve ([`Space::has_space_for_renewals`]), because a lease that expires deletes its keys.
 //!
+//! Writers may fill the disk with old versions faster than the node drops and compacts them. They
+//! are [slowed down](Space::pressure) before the space is low.
+//!
 //! While space is low, applied entries are flushed every second, because deletes free nothing
 //! before their flush. The log also prepares no spare segments. Flushes and compactions can use
 //! that space. The space of a complete spare counts as reserve until the log takes it again.
@@ -62,7 +65,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::txn::Txn;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
-use beachdb_engine::WriteState;
+use beachdb_engine::{Pressure, WriteState};
 use beachdb_env::{Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::message::Append;
 use beachdb_raft::{Entry, IoId};
@@ -81,6 +84,12 @@ const LEAST_NEEDED_BYTES: u64 = 32 << 20;
 const LOG_RETRY_NS: u64 = 100_000_000;
 /// After space has been low for this long, the node gives up all space that it can do without.
 const LOW_FOR_LONG_NS: u64 = 5_000_000_000;
+/// While old versions crowd the disk, writers need this long to fill the space above the reserve.
+const FILL_SECONDS: u64 = 8;
+/// No writer fills this much space before old versions leave it.
+const AMPLE_BYTES: u64 = 4 << 30;
+/// Writers are never slower than this for the sake of space.
+const LEAST_BYTES_PER_S: u64 = 1 << 20;
 
 /// Whether a follower without space drops this write. The leader must judge it in the same way.
 pub(crate) fn is_put(batch: &BatchRef<'_>, txn: Option<&Txn>) -> bool {
@@ -99,6 +108,8 @@ pub(crate) struct Space {
     wanted: Option<(ReplicaId, u64)>,
     /// The node frees space for that put, but does not count as full.
     frees_for_put: bool,
+    /// See [`Space::pressure`].
+    crowding: Pressure,
     /// Whether the applied data should be flushed, because that may free space.
     flush: bool,
     /// Whether a measurement was ever attempted.
@@ -183,6 +194,11 @@ impl PutCost {
     }
 }
 
+/// The bytes of the sstables that are not known to be live.
+fn old_bytes(core: &Core) -> u64 {
+    core.machine.snapshot_bytes().saturating_sub(core.machine.space().live_bytes)
+}
+
 fn bytes_of(entries: &[Entry]) -> u64 {
     entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
@@ -205,6 +221,7 @@ impl Space {
             awaited: None,
             wanted: None,
             frees_for_put: false,
+            crowding: Pressure::default(),
             flush: false,
             was_checked: false,
             log_full: false,
@@ -276,6 +293,7 @@ impl Space {
         self.reserve.measured(bytes);
         self.reserve.measured_inodes(inodes);
         self.frees_for_put = self.can_free_for_put(core);
+        self.crowding = self.crowding_at(core, bytes);
         self.flush = self.is_short();
         if !self.is_low() {
             self.release_scans_below = self.reserve.usual_bytes() / 2;
@@ -285,6 +303,21 @@ impl Space {
         }
         self.low_since = self.is_short().then(|| self.low_since.unwrap_or(now));
         self.is_low_for_long = self.low_since.is_some_and(|at| now.since(at) >= LOW_FOR_LONG_NS);
+    }
+
+    /// How much this node asks writers to slow down, for its backlog or for its space.
+    pub fn pressure(&self, core: &Core) -> Pressure {
+        core.machine.pressure().max(self.crowding)
+    }
+
+    /// Slows writers while old versions take more than the `free` space above the reserve. A low
+    /// node slows none, because it accepts only deletes.
+    fn crowding_at(&self, core: &Core, free: u64) -> Pressure {
+        let headroom = free.saturating_sub(self.reserve.usual_bytes());
+        if self.is_low() || headroom >= AMPLE_BYTES || old_bytes(core) <= headroom {
+            return Pressure::default();
+        }
+        Pressure::for_space((headroom / FILL_SECONDS).max(LEAST_BYTES_PER_S))
     }
 
     /// Whether the log is about to take the space that flushes and compactions need. If other
@@ -362,9 +395,7 @@ impl Space {
             return false;
         }
         let needed = bytes.saturating_add(bytes.max(self.kept_from_puts()));
-        let old_bytes =
-            core.machine.snapshot_bytes().saturating_sub(core.machine.space().live_bytes);
-        needed <= self.free_bytes().unwrap_or(0) + core.log.live_bytes() + old_bytes
+        needed <= self.free_bytes().unwrap_or(0) + core.log.live_bytes() + old_bytes(core)
     }
 
     /// Whether the node frees space, because it is low or for a refused put.

@@ -74,12 +74,9 @@ impl RaftIo {
         &mut self,
         core: &Core,
         step: &mut Step<'_>,
-        mut message: Message,
+        message: Message,
         after: Option<IoId>,
     ) {
-        if let Body::AppendReply(reply) = &mut message.body {
-            reply.pressure = core.machine.pressure().to_byte();
-        }
         // A pre-vote carries a term that this node does not have yet.
         let made_in = match message.body {
             Body::PreVote { .. } | Body::PreVoteReply { .. } => core.raft.term(),

@@ -138,7 +138,7 @@ impl Throttle {
 
     /// How much writers are slowed down.
     pub fn pressure(&self, replica: &Replica) -> Pressure {
-        let own = replica.machine().pressure();
+        let own = replica.pressure();
         // A node that is alone is a majority, and receives no replies that could change the last
         // value. Each write asks, so the voters are counted only if it matters.
         let is_alone = || replica.raft().membership().voter_count() <= 1;
