@@ -3,16 +3,18 @@
 //! The node replies in any order, but a text client can match replies only by their order.
 //!
 //! A client did not choose to send its GETs at once, so it must not get `BUSY` because their values
-//! are too large together. Such a GET and the later ones are therefore read from the input again.
+//! are too large together. Nor may a GET see an older state than the one before it. Such a GET and
+//! the later ones are therefore read from the input again.
 //!
 //! Invariants:
 //! - All commands are of one [`Overlap`], and their request ids are consecutive.
 //! - The first command is never repeated, so each repetition makes progress.
 
 use super::text::INLINE_ID;
+use beachdb_base::SequenceNumber;
 use beachdb_base::batch::BatchRef;
-use beachdb_proto::Opcode;
 use beachdb_proto::inline::InlineRequest;
+use beachdb_proto::{ErrorCode, Opcode, Response};
 use std::collections::VecDeque;
 
 /// A kind of command that may follow others of its kind before they have their replies.
@@ -37,13 +39,33 @@ impl Overlap {
     }
 }
 
+/// What decides whether a reply stands.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Verdict {
+    /// A GET has seen the state up to this sequence number.
+    Saw(SequenceNumber),
+    Busy,
+    #[default]
+    Other,
+}
+
+impl Verdict {
+    pub fn of(response: &Response) -> Self {
+        match response {
+            Response::Value { applied, .. } | Response::NotFound { applied } => Self::Saw(*applied),
+            Response::Error(error) if error.code == ErrorCode::Busy => Self::Busy,
+            _ => Self::Other,
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Command {
     /// The line of a GET that follows another one. It is empty for all other commands.
     line: Vec<u8>,
     /// The reply, while an earlier command has none.
     reply: Option<Vec<u8>>,
-    is_repeated: bool,
+    verdict: Verdict,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +75,8 @@ pub(super) struct Overlapping {
     commands: VecDeque<Command>,
     first_id: u64,
     held_bytes: usize,
+    /// The state that the last GET with a written reply has seen.
+    seen: SequenceNumber,
 }
 
 impl Overlapping {
@@ -85,6 +109,7 @@ impl Overlapping {
         let mut command = Command::default();
         if self.is_empty() {
             (self.first_id, self.open_to) = (INLINE_ID, Some(overlap));
+            self.seen = SequenceNumber::ZERO;
         } else if overlap == Overlap::Gets {
             command.line = line.to_vec();
         }
@@ -92,25 +117,40 @@ impl Overlapping {
         self.first_id + self.commands.len() as u64 - 1
     }
 
-    /// Removes the command `id` if it is the first, so that its reply can be written at once.
-    pub fn take_first(&mut self, id: u64) -> bool {
-        if id != self.first_id {
-            return false;
+    /// Removes the command `id` if its reply can be written at once.
+    pub fn take_first(&mut self, id: u64, verdict: Verdict) -> bool {
+        self.commands[(id - self.first_id) as usize].verdict = verdict;
+        let is_due = id == self.first_id && !self.repeats_first();
+        if is_due {
+            self.pop();
         }
-        self.commands.pop_front();
-        self.first_id += 1;
-        true
+        is_due
     }
 
     /// Keeps the reply to the command `id` until its turn.
-    pub fn hold(&mut self, id: u64, reply: Vec<u8>, is_busy: bool) {
-        let command = &mut self.commands[(id - self.first_id) as usize];
-        command.is_repeated = is_busy && !command.line.is_empty();
-        if command.is_repeated {
-            self.open_to = None;
-        }
+    pub fn hold(&mut self, id: u64, reply: Vec<u8>) {
         self.held_bytes += reply.len();
-        command.reply = Some(reply);
+        self.commands[(id - self.first_id) as usize].reply = Some(reply);
+    }
+
+    /// Whether the first command is a GET whose reply must not stand.
+    fn repeats_first(&self) -> bool {
+        let Command { line, verdict, .. } = &self.commands[0];
+        match verdict {
+            _ if line.is_empty() => false,
+            Verdict::Saw(seq) => *seq < self.seen,
+            Verdict::Busy => true,
+            Verdict::Other => false,
+        }
+    }
+
+    fn pop(&mut self) -> Option<Command> {
+        let command = self.commands.pop_front()?;
+        self.first_id += 1;
+        if let Verdict::Saw(seq) = command.verdict {
+            self.seen = seq;
+        }
+        Some(command)
     }
 
     /// Adds a reply that follows those of all commands. The connection then takes no further line.
@@ -119,18 +159,21 @@ impl Overlapping {
         self.commands.push_back(Command { reply: Some(reply), ..Command::default() });
     }
 
-    /// Removes the first command if it has its reply. Unless it `may_repeat`, `BUSY` is a reply.
+    /// Removes the first command if it has its reply. Unless it `may_repeat`, any reply stands.
     pub fn take_reply(&mut self, may_repeat: bool) -> Option<Vec<u8>> {
-        let is_done = |it: &mut Command| it.reply.is_some() && !(it.is_repeated && may_repeat);
-        let reply = self.commands.pop_front_if(is_done)?.reply?;
-        self.first_id += 1;
+        self.commands.front()?.reply.as_ref()?;
+        if may_repeat && self.repeats_first() {
+            self.close();
+            return None;
+        }
+        let reply = self.pop()?.reply?;
         self.held_bytes -= reply.len();
         Some(reply)
     }
 
     /// Removes all commands, which begin with a GET that is to be repeated. Returns their lines.
     pub fn take_lines(&mut self) -> Vec<u8> {
-        debug_assert!(self.commands[0].is_repeated);
+        debug_assert!(self.repeats_first());
         std::mem::take(self).commands.into_iter().flat_map(|command| command.line).collect()
     }
 

@@ -375,7 +375,7 @@ fn unsent_replies_pause_reading_until_they_are_taken() {
 }
 
 #[test]
-fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
+fn text_commands_of_different_kinds_are_taken_one_at_a_time() {
     let (mut c, mut host) = connect(false);
     c.feed(NOW, b"PING\r\n\nGET k\nNONSENSE\nPUT k v\nQUIT\nPING\n", &mut host);
     assert_eq!(host.asked.len(), 1);
@@ -394,6 +394,87 @@ fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
     assert_eq!(lines[..2], ["PONG", "PONG"]);
     assert!(lines[2].starts_with("ERR BAD_REQUEST"), "{}", lines[2]);
     assert_eq!(lines[3..], ["PONG", "BYE"]);
+}
+
+fn value(connection: &mut Connection, id: u64, applied: u64) {
+    let (seq, value) = (SequenceNumber(applied), applied.to_string().into());
+    let response = Response::Value { seq, applied: seq, value };
+    connection.deliver(NOW, Opcode::Get, id, response.into());
+}
+
+fn written(connection: &mut Connection, id: u64, seq: u64) {
+    let (index, seq) = (beachdb_base::LogIndex(seq), SequenceNumber(seq));
+    let response = Response::Written { index, first_seq: seq, last_seq: seq };
+    connection.deliver(NOW, Opcode::Put, id, response.into());
+}
+
+fn busy(connection: &mut Connection, opcode: Opcode, id: u64) {
+    let error = ErrorReply::new(ErrorCode::Busy, Effect::refused(opcode), "full");
+    connection.deliver(NOW, opcode, id, Response::Error(error).into());
+}
+
+/// The first two words of each line in the output.
+fn replies(connection: &mut Connection) -> Vec<String> {
+    let words = |line: &str| Vec::from_iter(line.split(' ').take(2)).join(" ");
+    text(connection).lines().map(words).collect()
+}
+
+#[test]
+fn text_writes_overlap_and_a_get_waits_for_them() {
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, b"PUT a 1\nDEL b\nPUT c 3\nGET a\nGET b\nPUT d 4\n", &mut host);
+    assert_eq!(host.asked.len(), 3);
+    written(&mut c, 2, 12);
+    busy(&mut c, Opcode::Put, 1);
+    assert!(replies(&mut c).is_empty() && !c.can_resume());
+    written(&mut c, 0, 11);
+    assert_eq!(replies(&mut c), ["OK seq=11", "ERR BUSY", "OK seq=12"]);
+
+    c.advance(NOW, &mut host);
+    assert_eq!(host.asked[3..], [(0, "get a".to_owned()), (1, "get b".to_owned())]);
+}
+
+#[test]
+fn overlapping_gets_are_repeated_instead_of_refused() {
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, b"GET a\nGET b\nGET c\nPING\n", &mut host);
+    value(&mut c, 0, 1);
+    busy(&mut c, Opcode::Get, 1);
+    value(&mut c, 2, 2);
+    assert_eq!(replies(&mut c), ["VALUE 1"]);
+
+    c.advance(NOW, &mut host);
+    assert_eq!(host.asked[3..], [(0, "get b".to_owned()), (1, "get c".to_owned())]);
+    // A lone GET would have been refused, too.
+    busy(&mut c, Opcode::Get, 0);
+    value(&mut c, 1, 3);
+    assert_eq!(replies(&mut c), ["ERR BUSY", "VALUE 3"]);
+}
+
+#[test]
+fn overlapping_gets_never_go_back_in_time() {
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, b"GET flag\nGET data\n", &mut host);
+    c.feed_end(NOW, &mut host);
+    value(&mut c, 1, 5);
+    value(&mut c, 0, 6);
+    assert_eq!(replies(&mut c), ["VALUE 6"]);
+
+    c.advance(NOW, &mut host);
+    assert_eq!(host.asked[2..], [(0, "get data".to_owned())]);
+    value(&mut c, 0, 7);
+    assert_eq!(replies(&mut c), ["VALUE 7"]);
+    c.advance(NOW, &mut host);
+    assert!(c.finished());
+}
+
+#[test]
+fn goodbye_keeps_the_places_of_overlapping_replies() {
+    let (mut c, mut host) = connect(false);
+    c.feed(NOW, b"PUT a 1\nPUT b 2\nPUT c 3\n", &mut host);
+    written(&mut c, 1, 12);
+    c.say_goodbye(NOW);
+    assert_eq!(replies(&mut c), ["ERR SHUTTING_DOWN", "OK seq=12", "ERR SHUTTING_DOWN"]);
 }
 
 #[test]

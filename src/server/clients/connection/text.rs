@@ -4,7 +4,7 @@
 //! that they share syncs, and so are consecutive GETs. Any other command waits for all earlier
 //! replies, and all later commands wait for its reply.
 
-use super::overlap::Overlap;
+use super::overlap::{Overlap, Verdict};
 use super::{Connection, MAX_LOGIN_FRAME_BYTES, Step};
 use crate::clients::host::Host;
 use crate::clients::in_flight::Unanswered;
@@ -136,13 +136,12 @@ impl Connection {
         };
 
         let before = self.unsent_bytes();
-        let is_busy = matches!(response, Response::Error(error) if error.code == ErrorCode::Busy);
-        if self.overlapping.is_empty() || !is_busy && self.overlapping.take_first(id) {
+        if self.overlapping.is_empty() || self.overlapping.take_first(id, Verdict::of(response)) {
             self.write(now, render);
         } else {
             let mut reply = Vec::new();
             render(&mut reply);
-            self.overlapping.hold(id, reply, is_busy);
+            self.overlapping.hold(id, reply);
         }
         self.in_flight.adjust_window(response, self.unsent_bytes() - before);
         self.write_held_replies(now);
