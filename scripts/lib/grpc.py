@@ -1,14 +1,16 @@
-"""A minimal gRPC client that sends a burst of unary calls in one write, so that the server's work does not depend on timing."""
+"""A minimal gRPC client that sends a burst of calls or messages in one write, so that the server's work does not depend on timing."""
 
 import io
 import socket
 import struct
 from collections import defaultdict
+from collections.abc import Iterator
 from typing import Any
 
 DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
 FIRST_DYNAMIC_INDEX = 62
+INITIAL_WINDOW_SIZE = 4
 
 
 def varint(number: int) -> bytes:
@@ -50,7 +52,8 @@ class Caller:
         self.server = server
         self.stream = -1
         self.headers = {b":path": path, b":authority": b"localhost", b"content-type": b"application/grpc", b"te": b"trailers"}
-        server.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0, b"") + frame(WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4)))
+        settings = struct.pack(">HI", INITIAL_WINDOW_SIZE, 1 << 30)
+        server.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0, settings) + frame(WINDOW_UPDATE, 0, 0, (1 << 30).to_bytes(4)))
 
     def head(self) -> bytes:
         """As with etcd's client, only the first call spells out its headers."""
@@ -71,12 +74,41 @@ class Caller:
 
         waiting = len(requests)
         while waiting:
-            length, kind, flags, stream = struct.unpack(">3sBBI", self.server.recv(9, socket.MSG_WAITALL))
-            payload = self.server.recv(int.from_bytes(length), socket.MSG_WAITALL)
-            if kind == SETTINGS and not flags & ACK:
-                self.server.sendall(frame(SETTINGS, ACK, 0, b""))
-            elif kind == DATA:
+            kind, flags, stream, payload = self.receive()
+            if kind == DATA:
                 responses[stream] += payload
             elif kind == HEADERS and flags & END_STREAM:
                 waiting -= 1
         return [response[5:] for response in responses.values()]
+
+    def receive(self) -> tuple[int, int, int, bytes]:
+        """The kind, flags, stream, and payload of the next frame."""
+        length, kind, flags, stream = struct.unpack(">3sBBI", self.server.recv(9, socket.MSG_WAITALL))
+        payload = self.server.recv(int.from_bytes(length), socket.MSG_WAITALL)
+        if kind == SETTINGS and not flags & ACK:
+            self.server.sendall(frame(SETTINGS, ACK, 0, b""))
+        return kind, flags, stream, payload
+
+
+class Stream(Caller):
+    """One call that streams in both directions. Its requests together must have less than 64 KiB."""
+
+    def __init__(self, server: socket.socket, path: bytes) -> None:
+        super().__init__(server, path)
+        self.stream = 1
+        server.sendall(frame(HEADERS, END_HEADERS, self.stream, self.head()))
+        self.responses = self.each_response()
+
+    def send(self, requests: list[bytes]) -> None:
+        self.server.sendall(b"".join(frame(DATA, 0, self.stream, len(request).to_bytes(5) + request) for request in requests))
+
+    def each_response(self) -> Iterator[bytes]:
+        data = b""
+        while True:
+            kind, flags, _, payload = self.receive()
+            if kind == HEADERS and flags & END_STREAM:
+                return
+            data += payload if kind == DATA else b""
+            while len(data) >= (end := 5 + int.from_bytes(data[1:5])):
+                yield data[5:end]
+                data = data[end:]
