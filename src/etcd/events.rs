@@ -416,8 +416,8 @@ impl EventPages {
         Ok(entries.into_iter().map(event).collect())
     }
 
-    /// The changes at the cursor that have one revision and ascending keys, if one scan is likely to
-    /// be the fastest way to their previous values.
+    /// The changes at the cursor that have one revision and ascending keys, if one scan is likely
+    /// to be the fastest way to their previous values.
     fn run<'a>(&self, changes: &'a [Change]) -> Option<&'a [Change]> {
         if self.is_sparse || !self.needs_previous(&changes[0]) {
             return None;

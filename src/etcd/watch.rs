@@ -320,8 +320,8 @@ impl Stream {
         self.remove(call, id);
     }
 
-    /// Sets the limit for a `progress_request`. Returns false if the request gets no response of its
-    /// own.
+    /// Sets the limit for a `progress_request`. Returns false if the request gets no response of
+    /// its own.
     fn begin_progress(&mut self, call: &Call) -> bool {
         let revision = call.view().last_seq;
         // The client would resume a watch of a future revision too early.

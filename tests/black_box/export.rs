@@ -90,6 +90,16 @@ fn deleted_keys_are_recovered() {
 }
 
 #[test]
+fn first_of_many_absent_lines_wins() {
+    let node = Beachd::start();
+    let lines = |value| String::from_iter((0..1_500).map(|n| line(&format!("{n:04}"), value)));
+    let text = lines("first") + &line("1499", "second") + &lines("third");
+    let result = node.ctl_with(&["--json", "import", "--if-absent", "-"], text.as_bytes());
+    assert_eq!(result.ok().parse::<Value>().unwrap()["skipped"], 1_501);
+    assert_eq!(node.ctl(&["export"]).ok(), lines("first"));
+}
+
+#[test]
 fn files_of_editors_are_read() {
     let node = Beachd::start();
     let text = format!("\u{feff}{}\n  \n{}", line("a", "1"), line("b", "2").trim_end());

@@ -77,8 +77,8 @@ pub fn count(
     }
 }
 
-/// Asks the node for the number of keys of a scan, and returns it with its last revision. Returns `None`
-/// if only the pages of the scan can be counted.
+/// Asks the node for the number of keys of a scan, and for its last revision. Returns `None` if
+/// only the pages of the scan can be counted.
 fn count_at_node(
     session: &mut Session,
     scan: &ScanOptions,

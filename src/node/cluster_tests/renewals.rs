@@ -37,6 +37,31 @@ fn independent_renewals_cause_at_most_ten_syncs_a_second() {
     }
 }
 
+#[test]
+fn renewals_one_by_one_do_not_wait_for_others() {
+    for node in 1..=3 {
+        let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+        let id = cluster.grant(leader, 60_000);
+        let begun = cluster.now();
+        for _ in 0..200 {
+            let renewal = cluster.send_renewal_on(node, 10, id);
+            assert!(matches!(cluster.answer(node, renewal), Response::Leases(_)));
+        }
+        let ms = cluster.now().since(begun) / 1_000_000;
+        assert!(ms < 2_000, "{ms} ms at node {node}");
+
+        // The haste ends with that client.
+        cluster.pass(200);
+        let before = cluster.node(leader).log().stats().syncs;
+        for conn in 0..100 {
+            cluster.send_renewal_on(node, 20 + conn, id);
+            cluster.pass(10);
+        }
+        let syncs = cluster.node(leader).log().stats().syncs - before;
+        assert!(syncs <= 11, "{syncs} syncs at node {node}");
+    }
+}
+
 /// A client that waits for its replies before it renews further leases.
 #[derive(Clone, Copy, Debug)]
 struct Agent {
@@ -135,6 +160,8 @@ fn renewals_wait_only_while_all_leases_are_fresh() {
         let [short, long] = [5_000, 60_000].map(|ttl_ms| cluster.grant(leader, ttl_ms));
         let waits = |cluster: &mut Cluster| {
             cluster.renew(leader, long);
+            // A prompt renewal would count as the next one of the same client.
+            cluster.pass(40);
             let origin = cluster.send_renewal_on(node, 10, long);
             cluster.reply(node, origin).is_none()
         };

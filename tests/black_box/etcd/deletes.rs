@@ -3,7 +3,7 @@
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_TXN_RANGE_KEYS;
 use serde_json::{Value, json};
-use testkit::gateway::{b64, start};
+use testkit::gateway::{Http, b64, start};
 
 fn put(key: &str) -> Value {
     json!({"request_put": {"key": b64(key), "value": b64("v"), "prev_kv": true}})
@@ -68,4 +68,66 @@ fn etcd_lease_compares_are_signed() {
             assert_eq!(done["succeeded"], true, "{key} {result} {lease}");
         }
     }
+}
+
+/// Scans read the previous values. They also pass keys that the revision has not changed.
+#[test]
+fn etcd_watch_has_the_previous_values_of_a_large_revision() {
+    let (_dir, daemon, mut http) = start();
+    http.ok("kv/txn", &json!({"success": [put("history")]}));
+    let write = |keys: &[String], value: &str| {
+        let mut batch = WriteBatch::new();
+        keys.iter().for_each(|key| {
+            batch.put(key.as_bytes(), (value.to_owned() + key).as_bytes()).unwrap()
+        });
+        daemon.connect().write(&batch).written();
+    };
+    let keys = Vec::from_iter((0..6_000).map(|n| format!("k{n:04}")));
+    write(&keys, "old");
+
+    let lease = Vec::from_iter(keys.iter().step_by(20));
+    http.ok("lease/grant", &json!({"ID": "7", "TTL": "600"}));
+    let attach = |key: &&String| json!({"request_put": {"key": b64(key), "value": b64(&format!("old{key}")), "lease": "7"}});
+    for chunk in lease.chunks(100) {
+        http.ok("kv/txn", &json!({"success": Vec::from_iter(chunk.iter().map(attach))}));
+    }
+    let first = revision(&http.ok("lease/revoke", &json!({"ID": "7"})));
+    http.ok("kv/deleterange", &json!({"key": b64("k"), "range_end": b64("l")}));
+
+    let create =
+        json!({"key": b64("k"), "range_end": b64("l"), "prev_kv": true, "start_revision": first});
+    let mut watch = Http::watch(daemon.listen, &create);
+    let mut events = Vec::new();
+    while events.len() < keys.len() {
+        events.extend(watch.next()["events"].as_array().cloned().unwrap_or_default());
+    }
+    let others = keys.iter().filter(|key| lease.binary_search(key).is_err());
+    for (event, key) in events.iter().zip(lease.iter().copied().chain(others)) {
+        assert_eq!(event["kv"]["key"], b64(key));
+        assert_eq!(event["prev_kv"]["value"], b64(&format!("old{key}")));
+    }
+}
+
+/// Scans check which keys still have the lease. Some lie close together, and some far apart.
+#[test]
+fn etcd_revokes_only_the_keys_that_still_have_a_large_lease() {
+    let (_dir, daemon, mut http) = start();
+    http.ok("lease/grant", &json!({"ID": "7", "TTL": "600"}));
+    let key = |n: usize| format!("k{n:05}");
+    let leased = Vec::from_iter((0..4_000).chain((4_000..24_000).step_by(20)));
+    let attach = |n: &usize| json!({"request_put": {"key": b64(&key(*n)), "lease": "7"}});
+    for chunk in leased.chunks(100) {
+        http.ok("kv/txn", &json!({"success": Vec::from_iter(chunk.iter().map(attach))}));
+    }
+    let plain = Vec::from_iter((0..24_000).filter(|n| n % 7 == 0 || *n > 4_000 && n % 20 > 0));
+    let mut batch = WriteBatch::new();
+    plain.iter().for_each(|n| batch.put(key(*n).as_bytes(), b"").unwrap());
+    daemon.connect().write(&batch).written();
+
+    let listed = http.ok("lease/timetolive", &json!({"ID": "7", "keys": true}));
+    let expected = leased.iter().filter(|n| *n % 7 > 0).map(|n| b64(&key(*n)));
+    assert!(listed["keys"] == json!(Vec::from_iter(expected)));
+    http.ok("lease/revoke", &json!({"ID": "7"}));
+    let count = json!({"key": b64("k"), "range_end": b64("l"), "count_only": true});
+    assert_eq!(http.ok("kv/range", &count)["count"], plain.len().to_string());
 }

@@ -4,8 +4,9 @@
 //! then waits for the whole pause, and no further renewal arrives. The leader recognizes such a
 //! pause, and proposes the next entries at once.
 //!
-//! Haste ends with the first renewal that is not prompt. It also ends after a number of entries,
-//! because only a further pause shows whether independent clients have joined.
+//! Haste ends with the first renewal that is not prompt, or with an entry without renewals. It also
+//! ends after a number of entries, because only a further pause shows whether independent clients
+//! have joined.
 
 use beachdb_base::Nanos;
 

@@ -362,7 +362,9 @@ impl LeaseClock {
 
     /// The entry of [`LeaseClock::take_due`] is in the log.
     pub fn proposed(&mut self, now: Nanos, index: LogIndex) {
-        if !self.rounds.is_empty() {
+        if self.rounds.is_empty() {
+            self.haste = Haste::default();
+        } else {
             self.haste.proposed(now, now.since(self.proposed_at) >= RENEWAL_PAUSE_NS);
         }
         self.rounds.clear();

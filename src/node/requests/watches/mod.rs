@@ -534,7 +534,7 @@ impl Watches {
 
     fn take_searches(&mut self, cx: &mut Context) {
         while let Some((range, output)) = self.searches.take_result() {
-            // The buffer serves the watches that it can, unless the search was quick and has worked.
+            // If the search is large or has failed, the buffer serves the watches that it can.
             let mut recent = Vec::new();
             if !matches!(output, Some(Ok(_))) {
                 recent = self.searches.take_from(&range, cx.replica.apply.recent_changes.from());

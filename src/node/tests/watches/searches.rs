@@ -82,6 +82,36 @@ fn search_outlives_its_question_and_answers_the_next_ones() {
 }
 
 #[test]
+fn watch_far_back_in_the_buffer_gets_all_changes_of_its_range() {
+    let (mut cluster, last) = with_history();
+    let mut batch = WriteBatch::new();
+    (0..3_000).for_each(|n| batch.put(format!("noise/{n:04}").as_bytes(), b"").unwrap());
+    batch.put(b"tide", b"low").unwrap();
+    batch.delete(b"tide").unwrap();
+    batch.put(b"tide", b"high").unwrap();
+    (0..5_000).for_each(|n| batch.put(format!("job/{n:04}").as_bytes(), b"").unwrap());
+    assert!(is_written(Some(cluster.write_now(1, &batch))));
+
+    // The changes in the buffer are the model for a search by key.
+    let near = cluster.submit(1, Key::of("tide").from(last + 3_000, 0), 10_000);
+    let near = changes(Some(cluster.answer_now(1, near)));
+    let far = cluster.submit(1, Key::of("tide").from(last + 1, 0), 10_000);
+    assert_eq!(changes(Some(cluster.answer_now(1, far))), near);
+    assert_eq!(near.0.len(), 3);
+
+    let (mut next, mut heard) = (last, Vec::new());
+    while next < cluster.node(1).last_seq().0 {
+        let question = cluster.submit(1, jobs(next, 20_000), 10_000);
+        let (found, through) = changes(Some(cluster.answer_now(1, question)));
+        heard.extend(found);
+        next = through;
+    }
+    let key = |change: &String| change.split([' ', '=']).nth(2).unwrap().to_owned();
+    assert!(heard.iter().map(key).eq((0..5_000).map(|n| format!("job/{n:04}"))));
+    assert_eq!(places(&cluster), (0, 0));
+}
+
+#[test]
 fn small_searches_do_not_wait_for_a_large_one() {
     let (mut cluster, last) = with_old_changes();
     cluster.hold(1, Lane::Read, true);
