@@ -1,6 +1,7 @@
 //! Writers are slowed down for followers whose flushes and compactions lag, and for space.
 
 use super::*;
+use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_env::Lane;
 
 /// Milliseconds that 2 MiB of puts take, all sent at once.
@@ -72,11 +73,14 @@ fn what_a_removed_follower_said_does_not_slow_down_who_is_left() {
 #[ignore = "long"]
 fn writers_that_outrun_the_history_are_slowed_down_and_not_refused() {
     let (mut cluster, alone) = Cluster::with_leader(1, |config| {
+        config.history_ns = beachdb_base::limits::AUTO_HISTORY_NS;
         config.reserve_bytes = 8 << 20;
         config.memtable_bytes = 1 << 20;
         config.segment_bytes = 1 << 20;
         config.log_bytes_before_flush = 2 << 20;
     });
+    let begins_history = vec![TxnOp::put(b"first".to_vec(), Vec::new())];
+    cluster.txn(alone, &Txn { then_ops: begins_history, ..Txn::default() }).unwrap();
     cluster.shrink_disk(alone, 64 << 20);
     let overwrite = |cluster: &mut Cluster| {
         let value = "v".repeat(32 << 10);
