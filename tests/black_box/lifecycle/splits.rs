@@ -52,6 +52,7 @@ fn replica_that_differs_is_named() {
     for host in &mut hosts[..2] {
         host.start(&all, "new");
     }
+    hosts[0].wait_for("serving");
     hosts[0].ctl("put later value").ok();
     hosts[2].start(&all, "new");
     hosts[2].wait_for("serving");
