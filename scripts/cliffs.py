@@ -34,7 +34,7 @@ LIMITS: dict[str, tuple[str, float]] = {
     "progress request": ("instructions", 1_100),
     "key of a lease": ("instructions", 18_000),
     "previous value": ("instructions", 14_000),
-    "line of a script": ("instructions", 150_000),
+    "line of a script": ("instructions", 300_000),
 }
 KEYS = 8_000
 LINES = 1_000

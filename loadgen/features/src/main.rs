@@ -8,11 +8,7 @@
 //! A feature is written once, in `features.rs`. An interface offers it if it can translate all of
 //! its operations. A failed operation or a wrong number of results ends the run.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a benchmark uses the real clock, files, and sockets"
-)]
+#![expect(clippy::disallowed_methods, reason = "a benchmark uses the real clock and files")]
 
 mod features;
 mod interfaces;
