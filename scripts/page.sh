@@ -5,7 +5,7 @@
 #   bash scripts/page.sh book                does the same for the result of scripts/book.sh
 #   bash scripts/page.sh screenshots DIR     only writes pictures of the page
 #
-# It needs a release build of the workspace, Node.js 18 or newer with npm, and Chromium. It installs
+# It needs a release build of the workspace, Node.js 26 or newer with npm, and Chromium. It installs
 # its npm packages in tests/page. Variables: BIN (target/release), CHROMIUM (chromium).
 set -euo pipefail
 . "$(dirname "$0")/lib/script.sh"

@@ -14,7 +14,7 @@
 #
 # etcd is the control: it gets the same flags, and must pass the same checks.
 #
-# The script needs cargo, micromamba, and the Debian packages python3-venv, npm, openssl, and
+# The script needs cargo, micromamba, Node.js 26, and the Debian packages python3-venv, openssl, and
 # iproute2. It exits with 3 without them. It installs everything else in OUT and in matrix/grpc-js.
 # Variables: BEACHD (target/release/beachd), ETCD (that of Debian 13), OUT (target/client-matrix).
 set -euo pipefail
