@@ -7,9 +7,10 @@
 #
 # Lines of test code do not count. A process that is killed with SIGKILL writes no coverage data, so the real coverage is higher. All files,
 # including builds, are in target/coverage. The script needs the tools of the LLVM version that `rustc -vV` names. It uses the system's package,
-# such as Debian's llvm-22, or else installs them with rustup. Exit code 3: the package is missing, and rustup has failed.
+# or else installs them with rustup. Exit code 3: the package is missing, and rustup has failed.
 set -euo pipefail
 . "$(dirname "$0")/lib/script.sh"
+. "$(dirname "$0")/lib/llvm.sh"
 . "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT"
 OUT=target/coverage
@@ -22,12 +23,7 @@ case "${1:-}" in
 esac
 mkdir -p $OUT
 if [ $# = 0 ] || [ "$1" = --lib ]; then
-  version=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-  llvm=/usr/lib/llvm-$version/bin
-  if [ ! -x "$llvm/llvm-cov" ]; then
-    rustup component add llvm-tools || cannot_run "rustup could not install llvm-tools; install the package llvm-$version"
-    llvm=$(rustc --print target-libdir)/../bin
-  fi
+  use_llvm_tools
   export RUSTFLAGS="-C instrument-coverage" CARGO_TARGET_DIR=$PWD/$OUT/build BEACH_SWEEP=full
   rm -rf $OUT/profiles
   # Builds and processes that the tests start also write profiles. With %m, profiles of the same program are merged immediately.
@@ -44,8 +40,8 @@ for line in open(sys.argv[1]):
     program = json.loads(line).get("executable")
     if program: print(f"--object={program}")' $OUT/build.json)
   # A process that is killed while it exits can damage a profile. Its lines then count as not run.
-  "$llvm/llvm-profdata" merge --failure-mode=all --sparse $OUT/profiles -o $OUT/all.profdata
-  "$llvm/llvm-cov" export --format=lcov --instr-profile=$OUT/all.profdata "${programs[@]}" --sources src > $OUT/lines.info
+  llvm-profdata merge --failure-mode=all --sparse $OUT/profiles -o $OUT/all.profdata
+  llvm-cov export --format=lcov --instr-profile=$OUT/all.profdata "${programs[@]}" --sources src > $OUT/lines.info
   set --
 fi
 python3 - $OUT/lines.info "$PWD/src/" "$@" <<'PY'

@@ -21,7 +21,7 @@ jobs:
     timeout-minutes: 90
     # .ci/run installs Debian's packages, and the image has the compiler of Cargo.toml.
     container: &debian
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - &checkout
@@ -61,6 +61,7 @@ jobs:
     steps:
       - *checkout
       - *trust
+      - *micromamba
       - run: rustup component add rustfmt
       - run: bash .ci/run --full
       - name: Every part could run
@@ -124,7 +125,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 60
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - *checkout
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
@@ -155,7 +156,7 @@ jobs:
     steps:
       - *checkout
       - *trust
-      - run: apt-get update && apt-get install -y --no-install-recommends buildah debootstrap golang-etcd-server-dev golang-go iproute2 jq llvm-22 openssl procps python3 systemd-container
+      - run: apt-get update && apt-get install -y --no-install-recommends buildah debootstrap golang-etcd-server-dev golang-go iproute2 jq openssl procps python3 systemd-container
       - run: bash scripts/release.sh
       - run: bash scripts/release/test.sh
       - uses: actions/upload-artifact@v4

@@ -213,8 +213,8 @@ mod tests {
         for (followers, needed) in [(0, 0), (1, 1), (2, 1), (3, 2), (4, 2)] {
             let logs = (0..followers).map(|_| None).collect();
             let mut all = Followers::start(logs, poll.registry(), 0).unwrap();
-            for k in 0..followers {
-                all.all[k].stored = 10 - k as u64; // 10, 9, 8 …
+            for (k, follower) in all.all.iter_mut().enumerate() {
+                follower.stored = 10 - k as u64; // 10, 9, 8 …
             }
             let expected = if needed == 0 { u64::MAX } else { 11 - needed as u64 };
             assert_eq!(all.majority(), expected, "{followers} followers");

@@ -38,7 +38,7 @@ EXPOSE 2379 2380
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["beachd", "health"]
 CMD ["/usr/local/bin/etcd"]
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN bash scripts/release/programs.sh target/release beachd beachctl

@@ -4,14 +4,16 @@
 #   bash scripts/release/profile.sh BIN FILE    write the profile to FILE; BIN has the release's beach-loadgen
 #
 # No two runs give the same profile. It fits only this commit, this compiler, and this kind of processor.
-# The script needs the Debian packages golang-go, golang-etcd-server-dev, openssl, and the llvm-N that `rustc -vV` names.
+# The script needs the Debian packages golang-go, golang-etcd-server-dev, and openssl. It installs rustup's llvm-tools,
+# unless the system has the llvm-N that `rustc -vV` names.
 set -euo pipefail
 . "$(dirname "$0")/../lib/launch.sh"
+. "$(dirname "$0")/../lib/llvm.sh"
 help_if_asked "$@"
 [ $# = 2 ] || usage
 bin=$(realpath "$1") out=$(realpath -m "$2")
-profdata=llvm-profdata-$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-need "$profdata" go openssl
+need go openssl
+use_llvm_tools
 cd "$ROOT"
 make_work_dir target
 
@@ -45,4 +47,4 @@ done
 BEACHD=$beachd SERVERS=beachd ROUNDS=1 MEMBERS=3 TLS=1 OBJECTS=10000 OUT=$WORK_DIR/kube \
   PHASES='many_watchers watch_* update_* paced count_pods list_500' bash scripts/bench/kube.sh compare -updates 1 -nodes 1000 -stops-gently > /dev/null
 
-"$profdata" merge --output "$out" "$WORK_DIR"/counts/*.profraw
+llvm-profdata merge --output "$out" "$WORK_DIR"/counts/*.profraw

@@ -123,7 +123,7 @@ pub fn encode(header: &DumpHeader, records: &[TraceRecord]) -> Vec<u8> {
     BigEndian::write_u32(&mut head[48..], records.len() as u32);
     BigEndian::write_u32(&mut head[52..], header.reason as u32);
     seal(head, HEADER_CRC_AT);
-    for (record, row) in records.iter().zip(body.chunks_exact_mut(RECORD_BYTES)) {
+    for (record, row) in records.iter().zip(body.as_chunks_mut::<RECORD_BYTES>().0) {
         let (kind, numbers) = record.event.to_numbers();
         BigEndian::write_u64_into(
             &[record.number, record.at.0, u64::from(kind) << 32],
@@ -179,7 +179,7 @@ pub fn decode(bytes: &[u8]) -> Result<Dump, DumpError> {
         reason,
         recorded: words[5],
     };
-    let rows = body.chunks_exact(RECORD_BYTES);
+    let rows = body.as_chunks::<RECORD_BYTES>().0.iter().map(|row| row.as_slice());
     let good = rows.take(count).take_while(|row| is_sound(row, RECORD_CRC_AT));
     let records: Vec<TraceRecord> = good.map(record).collect();
     let end = HEADER_BYTES + records.len() * RECORD_BYTES;

@@ -40,9 +40,8 @@ pub(super) const REFERENCE_BIT: u64 = 0x80;
 /// The length of the common prefix, eight bytes at a time.
 pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     let mut n = 0;
-    for (x, y) in a.chunks_exact(8).zip(b.chunks_exact(8)) {
-        let x = u64::from_le_bytes(x.try_into().expect("chunk of 8"));
-        let y = u64::from_le_bytes(y.try_into().expect("chunk of 8"));
+    for (x, y) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
+        let (x, y) = (u64::from_le_bytes(*x), u64::from_le_bytes(*y));
         if x != y {
             return n + (x ^ y).trailing_zeros() as usize / 8;
         }

@@ -355,7 +355,7 @@ impl Counts {
         let mut at = place + 1;
         while let Some(count) = self.0.get_mut(at) {
             *count += 1;
-            at += at & at.wrapping_neg();
+            at += at.isolate_lowest_one();
         }
     }
 

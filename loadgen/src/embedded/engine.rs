@@ -73,10 +73,10 @@ impl Pairs {
     /// All of them, in the order they were added.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut start = 0;
-        self.ends.chunks_exact(2).map(move |ends| {
-            let key = &self.bytes[start..ends[0]];
-            start = ends[1];
-            (key, &self.bytes[ends[0]..ends[1]])
+        self.ends.as_chunks().0.iter().map(move |&[key_end, value_end]| {
+            let key = &self.bytes[start..key_end];
+            start = value_end;
+            (key, &self.bytes[key_end..value_end])
         })
     }
 }

@@ -26,7 +26,7 @@ impl Verifier {
     /// The same for a token that a person has chosen, and that may have any bytes.
     pub fn of_password(password: &[u8], mut random: impl FnMut() -> u64) -> Self {
         let mut salt = [0; SALT_BYTES];
-        salt.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random().to_be_bytes()));
+        salt.as_chunks_mut().0.fill_with(|| random().to_be_bytes());
         Self::salted(salt, password)
     }
 

@@ -14,7 +14,6 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 /// Runs the program. With `--write-pages` it also writes the pages of `others`.
-#[must_use]
 pub fn main(others: &[clap::Command]) -> ExitCode {
     print_client_warnings();
     pages::write_if_asked::<Args>(others);

@@ -292,7 +292,7 @@ impl Evidence {
             (Some(cell), _) if !is_european || of_file != Some(decimal) => Some(cell),
             // Other columns cannot show that `80,443` is no list.
             (_, Some(cell)) if decimal == Decimal::Comma => {
-                Some(cell).filter(|_| !is_european || self.decimal().is_none())
+                (!is_european || self.decimal().is_none()).then_some(cell)
             }
             _ => None,
         };

@@ -89,7 +89,6 @@ impl Failure {
     }
 
     /// Says what happened; returns the exit code.
-    #[must_use]
     pub fn report(&self, out: Output) -> ExitCode {
         if let Self::Status(code) = self {
             return ExitCode::from(*code);

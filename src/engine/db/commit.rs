@@ -578,7 +578,7 @@ impl Lead<'_> {
             let Ok(failed) = first_failed(&batch, |key| {
                 Ok::<_, Infallible>(known.get(key).expect("looked up before it was logged"))
             });
-            let user = Some(batch).filter(|_| failed.is_none());
+            let user = failed.is_none().then_some(batch);
             let applied = engine.apply(next.index, Term::ZERO, user, &[]);
             let outcome = match failed {
                 None => {

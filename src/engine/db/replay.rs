@@ -64,7 +64,7 @@ pub(super) fn replay_one(engine: &mut Engine, record: &wal::Record<'_>) -> Resul
     // the log.
     let failed =
         first_failed(&batch, |key| engine.get_seq(key)?.run().map(|found| Some(found?.0)))?;
-    engine.apply(index, Term::ZERO, Some(batch).filter(|_| failed.is_none()), &[]);
+    engine.apply(index, Term::ZERO, failed.is_none().then_some(batch), &[]);
     Ok(())
 }
 

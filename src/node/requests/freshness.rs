@@ -191,7 +191,7 @@ mod tests {
     fn what_no_entry_can_tell_any_more_is_not_waited_for() {
         for first in [None, Some(Term(1))] {
             let mut freshness = Freshness::default();
-            let term = |index: LogIndex| Some(Term(2)).filter(|_| index.0 > 10).or(first);
+            let term = |index: LogIndex| (index.0 > 10).then_some(Term(2)).or(first);
             freshness.notice(notice(2, 10, 100));
             freshness.reach(LogIndex(50), term);
             freshness.notice(notice(2, 60, 200));

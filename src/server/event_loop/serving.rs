@@ -125,7 +125,7 @@ impl EventLoop {
             .iter()
             .take(MAX_BATCH_SOCKETS)
             .map_while(|key| self.clients.get(*key).and_then(Client::for_small_read));
-        let buffers = self.scratch.chunks_exact_mut(SMALL_READ_BYTES);
+        let buffers = self.scratch.as_chunks_mut::<SMALL_READ_BYTES>().0;
         let mut reads = Vec::with_capacity(keys.len().min(MAX_BATCH_SOCKETS));
         reads.extend(
             sockets.zip(buffers).map(|(socket, buffer)| Operation::Receive(socket, buffer)),

@@ -140,10 +140,8 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
         return None;
     }
     let nibble = |c: u8| char::from(c).to_digit(16);
-    digits
-        .chunks_exact(2)
-        .map(|pair| Some((nibble(pair[0])? << 4 | nibble(pair[1])?) as u8))
-        .collect()
+    let pairs = digits.as_chunks().0.iter();
+    pairs.map(|&[high, low]| Some((nibble(high)? << 4 | nibble(low)?) as u8)).collect()
 }
 
 #[cfg(test)]

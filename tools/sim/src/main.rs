@@ -382,7 +382,7 @@ fn run_here(
         report_panic(panic);
         let page = of_panic.html(Some(&Violation::new("panic", panic.to_string())));
         if let Some(Err(error)) = page.map(|page| write_page(&at_panic, &page)) {
-            fail(&error);
+            _ = fail(&error); // the panic decides the exit code
         }
     }));
     let report = record(options, plan, trace, Some(&reel));

@@ -173,7 +173,7 @@ impl<'a> Reader<'a> {
     /// Pins the states that the reads of an applied transaction need.
     fn pin_states(&mut self, cx: &mut Context, summary: &TxnSummary) -> Result<(), Refusal> {
         let ops = self.txn.executed_ops(summary).expect("its own summary");
-        let before = Some(self.before).filter(|_| ops.has_reads_before_changes());
+        let before = ops.has_reads_before_changes().then_some(self.before);
         let named = ops.oldest_snapshot().map(|seq| self.txn.state_at(cx.replica.rows(), seq));
 
         for seq in [Some(self.after), before, named].into_iter().flatten() {
