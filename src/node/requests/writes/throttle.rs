@@ -98,8 +98,11 @@ impl Throttle {
                 "writes wait for a flush or a compaction".to_owned(),
             )
         } else {
-            let message =
-                format!("{ahead} bytes of writes are waiting, because flush and compaction lag");
+            let cause = match self.pressure(&cx.replica).reason() {
+                StallReason::Space => "old versions crowd the disk",
+                _ => "flush and compaction lag",
+            };
+            let message = format!("{ahead} bytes of writes are waiting, because {cause}");
             (BusyReason::Pace, 1, message)
         };
         Err(cx.admission.busy(proto::Effect::NotApplied, reason, ms.max(least), message))
@@ -167,7 +170,7 @@ impl Throttle {
                 self.held = Some((cx.now, pressure.reason()));
                 break;
             }
-            pace.take(cx.now, bytes as u64);
+            pace.take(cx.now, charged_bytes(pressure, bytes));
             open += 1;
         }
         open
@@ -175,9 +178,9 @@ impl Throttle {
 
     /// Charges a write that another node has proposed to the pace.
     pub fn charge(&mut self, cx: &Context, bytes: usize) {
-        let rate = self.pressure(&cx.replica).bytes_per_s();
-        self.pace.set(cx.now, rate);
-        self.pace.take(cx.now, bytes as u64);
+        let pressure = self.pressure(&cx.replica);
+        self.pace.set(cx.now, pressure.bytes_per_s());
+        self.pace.take(cx.now, charged_bytes(pressure, bytes));
     }
 
     /// Ends the throttle's hold on writes, and records its duration.
@@ -191,5 +194,27 @@ impl Throttle {
     /// When the writes of the turn may be proposed.
     pub fn due_at(&self) -> Nanos {
         self.held.map_or(Nanos::ZERO, |_| self.pace.open_at().plus(GROUP_NS))
+    }
+}
+
+/// The part of a write that counts against the pace. The rate for space can be so low that one
+/// large write would get all others refused for seconds, including the deletes that free space.
+fn charged_bytes(pressure: Pressure, bytes: usize) -> u64 {
+    match (pressure.reason(), pressure.bytes_per_s()) {
+        (StallReason::Space, Some(rate)) => (bytes as u64).min(rate / 2),
+        _ => bytes as u64,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_large_write_on_a_crowded_disk_gets_no_other_refused() {
+        let pressure = Pressure::for_space(1 << 20);
+        let mut pace = Pace::new(pressure.bytes_per_s());
+        pace.take(Nanos::ZERO, charged_bytes(pressure, 8 << 20));
+        assert!((1..MAX_WRITE_STALL_NS).contains(&pace.open_at().0), "{pace:?}");
     }
 }
