@@ -13,8 +13,8 @@
 use super::text::INLINE_ID;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::BatchRef;
-use beachdb_proto::inline::InlineRequest;
-use beachdb_proto::{ErrorCode, Opcode, Response};
+use beachdb_proto::inline::{self, InlineRequest};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
 use std::collections::VecDeque;
 
 /// A kind of command that may follow others of its kind before they have their replies.
@@ -148,7 +148,7 @@ impl Overlapping {
         let command = self.commands.pop_front()?;
         self.first_id += 1;
         if let Verdict::Saw(seq) = command.verdict {
-            self.seen = seq;
+            self.seen = self.seen.max(seq);
         }
         Some(command)
     }
@@ -159,15 +159,28 @@ impl Overlapping {
         self.commands.push_back(Command { reply: Some(reply), ..Command::default() });
     }
 
-    /// Removes the first command if it has its reply. Unless it `may_repeat`, any reply stands.
+    /// Removes the first command if it has its reply. Unless it `may_repeat`, a GET whose reply
+    /// must not stand gets an error.
     pub fn take_reply(&mut self, may_repeat: bool) -> Option<Vec<u8>> {
         self.commands.front()?.reply.as_ref()?;
         if may_repeat && self.repeats_first() {
             self.close();
             return None;
         }
-        let reply = self.pop()?.reply?;
+        self.pop_reply()
+    }
+
+    /// Removes the first command, and returns its final reply, if it has one.
+    fn pop_reply(&mut self) -> Option<Vec<u8>> {
+        let stands = !self.repeats_first();
+        let mut reply = self.pop()?.reply?;
         self.held_bytes -= reply.len();
+        if !stands {
+            let message = "the connection is closing; send this GET again";
+            let error = ErrorReply::new(ErrorCode::Busy, Effect::None, message);
+            reply.clear();
+            inline::render_into(&mut reply, &Response::Error(error));
+        }
         Some(reply)
     }
 
@@ -179,9 +192,9 @@ impl Overlapping {
 
     /// Removes all commands. Returns their replies, up to the last command that has one.
     pub fn abandon(&mut self) -> impl Iterator<Item = Option<Vec<u8>>> + use<> {
-        let mut commands = std::mem::take(self).commands;
-        while commands.pop_back_if(|command| command.reply.is_none()).is_some() {}
-        commands.into_iter().map(|command| command.reply)
+        let mut rest = std::mem::take(self);
+        while rest.commands.pop_back_if(|command| command.reply.is_none()).is_some() {}
+        (0..rest.commands.len()).map(move |_| rest.pop_reply())
     }
 
     /// Gives back memory that an idle connection does not need.

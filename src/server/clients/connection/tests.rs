@@ -478,6 +478,21 @@ fn goodbye_keeps_the_places_of_overlapping_replies() {
 }
 
 #[test]
+fn closing_connection_answers_each_get_and_never_goes_back_in_time() {
+    for node_refuses in [false, true] {
+        let (mut c, mut host) = connect(false);
+        c.feed(NOW, b"GET a\nGET b\nGET c\n", &mut host);
+        value(&mut c, 1, 5);
+        value(&mut c, 0, 6);
+        if node_refuses {
+            c.deliver(NOW, Opcode::Get, 2, Response::Error(goodbye()).into());
+        }
+        c.say_goodbye(NOW);
+        assert_eq!(replies(&mut c), ["VALUE 6", "ERR BUSY", "ERR SHUTTING_DOWN"]);
+    }
+}
+
+#[test]
 fn the_last_line_needs_no_line_end() {
     let (mut c, mut host) = connect(false);
     c.feed(NOW, b"PI", &mut host);

@@ -18,9 +18,11 @@ use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
 pub(super) const INLINE_ID: u64 = 0;
 /// The request id in the frames that HEX shows. A binary client begins with this id.
 const SHOWN_ID: u64 = 1;
-/// The commands in flight have at most about this many bytes. Even a node that slows its writers
-/// down accepts them in time, so it need not refuse them. Held replies have the same limit.
-const MAX_IN_FLIGHT_BYTES: usize = 256 << 10;
+/// The commands in flight have at most about this many bytes. At its lowest rate, a node that slows
+/// its writers down accepts 16 times as much in time, so it need not refuse a few such clients.
+const MAX_IN_FLIGHT_BYTES: usize = 64 << 10;
+/// No further command is sent while the replies that wait for earlier ones have this many bytes.
+const MAX_HELD_BYTES: usize = 256 << 10;
 
 impl Connection {
     /// Whether the next line must wait for replies.
@@ -29,7 +31,7 @@ impl Connection {
             return false;
         }
         !self.overlapping.is_open()
-            || self.overlapping.held_bytes() >= MAX_IN_FLIGHT_BYTES
+            || self.overlapping.held_bytes() >= MAX_HELD_BYTES
             || self.in_flight.is_full(MAX_IN_FLIGHT_BYTES)
     }
 
@@ -144,6 +146,8 @@ impl Connection {
             self.overlapping.hold(id, reply);
         }
         self.in_flight.adjust_window(response, self.unsent_bytes() - before);
+        // A connection that closes cannot repeat a GET.
+        self.closing |= matches!(response, Response::Error(e) if e.code.closes_connection());
         self.write_held_replies(now);
     }
 
