@@ -102,6 +102,7 @@ fn count_at_node(
             [OpResult::Read { count: Some(count), .. }] => Ok(Some((count, seq))),
             _ => Ok(None),
         },
+        Err(ClientError::NoAnswer { .. }) => Ok(None),
         Err(error) if error.code().is_some_and(needs_pages) => Ok(None),
         Err(error) => Err(error),
     }
