@@ -100,6 +100,25 @@ fn first_of_many_absent_lines_wins() {
 }
 
 #[test]
+fn refused_import_of_absent_keys_names_the_line_to_resume_from() {
+    let node = Beachd::start();
+    let login = |name: &str, rights: &[&str]| {
+        let file = node.scratch().join(name);
+        std::fs::write(&file, node.ctl(&[&["user", "add", name], rights].concat()).ok()).unwrap();
+        [format!("--user={name}"), format!("--token-file={}", file.display())]
+    };
+    let root = login("root", &["--admin"]);
+    let app = login("app", &["--read", "own/", "--write", "own/"]);
+    node.ctl(&[&root[0], &root[1], "auth", "enable"]).ok();
+
+    let own = String::from_iter((0..400).map(|n| line(&format!("own/{n}"), "v")));
+    let text = own + &line("foreign", "v");
+    let ran = node.ctl_with(&[&app[0], &app[1], "import", "--if-absent", "-"], text.as_bytes());
+    ran.fails(1, "lines 301 to 401 were sent; they were not applied");
+    assert_eq!(node.ctl(&[&app[0], &app[1], "keys", "own/", "--count"]).ok(), "300\n");
+}
+
+#[test]
 fn files_of_editors_are_read() {
     let node = Beachd::start();
     let text = format!("\u{feff}{}\n  \n{}", line("a", "1"), line("b", "2").trim_end());

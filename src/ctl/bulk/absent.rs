@@ -28,6 +28,18 @@ pub(super) struct Outcome {
     pub skipped: u64,
 }
 
+/// How many of these batches are written together: those that fit in one transaction, but at least
+/// one. A refusal then leaves no doubt about the earlier batches.
+pub(super) fn group_len<'a>(batches: impl Iterator<Item = &'a WriteBatch>) -> usize {
+    let (mut puts, mut bytes) = (0, 0);
+    let fits = |batch: &&WriteBatch| {
+        puts += batch.len();
+        bytes += batch.as_bytes().len();
+        puts <= GROUPS * GROUP_PUTS && bytes <= TXN_BYTES
+    };
+    batches.take_while(fits).count().max(1)
+}
+
 /// After an error, `outcome` shows whether a part of the batches was written.
 pub(super) fn write(
     regions: &mut Regions,

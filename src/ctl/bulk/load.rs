@@ -44,7 +44,7 @@ pub enum Mode {
     Load,
     /// `import`.
     Import,
-    /// `import --if-absent`: existing keys stay. The batches in flight share a transaction.
+    /// `import --if-absent`: existing keys stay. Small batches share a transaction.
     ImportAbsent,
 }
 
@@ -200,16 +200,17 @@ impl Loader<'_> {
         }
     }
 
-    /// One window of batches after the other. Their sequence numbers are 0 if all keys existed.
+    /// One group of batches after the other. Their sequence numbers are 0 if all keys existed.
     fn run_if_absent(&mut self, regions: &mut Regions) -> Result<(), Stop> {
         loop {
             self.fill_window();
-            let Some(last) = self.chunks.back() else {
+            if self.chunks.is_empty() {
                 return self.input_error.take().map_or(Ok(()), Err);
-            };
-            self.tally.sent = last.last_line;
+            }
+            let len = absent::group_len(self.chunks.iter().map(|chunk| &chunk.batch));
+            let chunks = Vec::from_iter(self.chunks.drain(..len));
+            self.tally.sent = chunks[len - 1].last_line;
 
-            let chunks = std::mem::take(&mut self.chunks);
             let batches = Vec::from_iter(chunks.iter().map(|chunk| &chunk.batch));
             let mut outcome = absent::Outcome::default();
             if let Err(e) = absent::write(regions, &batches, &mut outcome) {
