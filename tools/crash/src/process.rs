@@ -196,9 +196,10 @@ pub fn own_program(planted: Option<&str>) -> Result<Command, Violation> {
 /// A program built beside this one.
 pub fn sibling_program(name: &str) -> Result<PathBuf, Violation> {
     let own = std::env::current_exe().map_err(|e| failed(format!("current_exe: {e}")))?;
-    // A test binary is in target/debug/deps, the programs are in target/debug.
-    let found =
-        own.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
+    // The programs are in target/debug, and a test is in its build/PACKAGE/HASH/out.
+    let build = own.ancestors().nth(4).filter(|dir| dir.ends_with("build"));
+    let dirs = own.parent().into_iter().chain(build.and_then(Path::parent));
+    let found = dirs.map(|dir| dir.join(name)).find(|path| path.is_file());
     found.ok_or_else(|| {
         let dir = own.parent().unwrap_or(Path::new(".")).display();
         failed(format!("{dir} has no {name}: build it with cargo build --workspace --bins"))

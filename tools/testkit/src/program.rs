@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::LazyLock;
 
-/// The directory of this build's programs, such as `target/debug`. Tests are in its `deps`.
+/// The directory of this build's programs, such as `target/debug`. Tests are below its `build`.
 static BUILT: LazyLock<PathBuf> = LazyLock::new(|| {
     let test = std::env::current_exe().expect("the path of this program");
-    test.ancestors().nth(2).expect("a test is below the target directory").to_owned()
+    let build = test.ancestors().find(|dir| dir.ends_with("build"));
+    build.and_then(Path::parent).expect("a test is below the target directory").to_owned()
 });
 
 /// A program of the package `beachdb`. Cargo builds it for the tests of that package.
