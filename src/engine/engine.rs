@@ -19,7 +19,6 @@ use crate::manifest::recovery;
 use crate::read::walk::Walk;
 use crate::read::{Reads, read_internal_rows};
 use crate::read::{changes, estimate, scan};
-use crate::space::cache_limit::CacheLimit;
 use crate::space::owned_keys::OwnedKeys;
 use crate::space::usage::UsageJob;
 use crate::transfer::checkpoint::{CheckpointWork, Origin, PinnedTables};
@@ -52,7 +51,6 @@ pub struct Engine {
     pub(crate) compaction: Compaction,
     incoming: Incoming,
     outgoing: Outgoing,
-    cache_limit: CacheLimit,
 }
 
 /// # Opening and settings
@@ -80,8 +78,8 @@ impl Engine {
     }
 
     fn new(cx: Context, flush: Flush) -> Self {
-        let (reads, incoming, outgoing, cache_limit) = Default::default();
-        Self { compaction: Compaction::new(&cx), cx, reads, flush, incoming, outgoing, cache_limit }
+        let (reads, incoming, outgoing) = Default::default();
+        Self { compaction: Compaction::new(&cx), cx, reads, flush, incoming, outgoing }
     }
 
     /// Changes the size at which a memtable is flushed.
@@ -860,7 +858,6 @@ impl Engine {
         }
         let is_quiet = self.is_quiet();
         self.compaction.picker.census.tick(&mut self.cx, now, is_quiet);
-        self.cache_limit.tick(&self.cx, &self.compaction.picker.census, now);
 
         if self.is_compacting()
             && self.compaction.traffic.is_due(now)

@@ -224,10 +224,6 @@ impl Block {
         Self { payload, part_of: len, ..*self }
     }
 
-    pub(super) fn payload(&self) -> &[u8] {
-        &self.payload
-    }
-
     /// Bytes of its payload.
     pub(super) const fn payload_bytes(&self) -> usize {
         self.payload.len()

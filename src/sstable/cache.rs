@@ -99,8 +99,6 @@ pub struct CacheStats {
 #[derive(Debug)]
 pub struct BlockCache {
     capacity: AtomicU64,
-    /// See [`BlockCache::limit_blocks`].
-    most_block_bytes: AtomicU64,
     charged: AtomicU64,
     frames: Arc<Frames>,
     shards: Box<[Mutex<Shard>]>,
@@ -121,7 +119,6 @@ impl BlockCache {
         let shard = || Mutex::new(Shard::new(capacity / shards, ghosts_for(capacity / shards)));
         Arc::new(Self {
             capacity: AtomicU64::new(capacity),
-            most_block_bytes: AtomicU64::new(u64::MAX),
             charged: AtomicU64::new(0),
             frames: Arc::new(Frames::new(pages)),
             shards: (0..shards).map(|_| shard()).collect(),
@@ -137,34 +134,14 @@ impl BlockCache {
     /// Changes the capacity, and evicts the excess. It is too slow for the event loop. The number
     /// of shards does not change.
     pub fn resize(&self, capacity: u64) {
-        self.move_bound(&self.capacity, capacity);
+        while self.capacity() != capacity {
+            let step = capacity.max(self.capacity().saturating_sub(SHRINK_STEP_BYTES));
+            self.capacity.store(step, Ordering::Relaxed);
+            self.rebound();
+        }
         let ghosts = ghosts_for(capacity / self.shards.len() as u64);
         for shard in &self.shards {
             lock(shard).ghosts = vec![0; ghosts];
-        }
-    }
-
-    /// Lets blocks take at most `bytes`, even if the capacity is larger. It is too slow for the
-    /// event loop.
-    pub fn limit_blocks(&self, bytes: u64) {
-        self.move_bound(&self.most_block_bytes, bytes);
-    }
-
-    /// Sets the capacity or the limit of the blocks, and returns the excess to the system.
-    fn move_bound(&self, bound: &AtomicU64, bytes: u64) {
-        if bytes < bound.load(Ordering::Relaxed) {
-            // The policy would leave a few blocks in each chunk of memory.
-            let is_beyond = self.frames.beyond(bytes);
-            self.remove_all(|slot| slot.block.as_ref().is_some_and(|it| is_beyond(it.payload())));
-        }
-        let mut step = self.stats().bytes + self.charged();
-        loop {
-            step = bytes.max(step.saturating_sub(SHRINK_STEP_BYTES));
-            bound.store(step, Ordering::Relaxed);
-            self.rebound();
-            if step == bytes {
-                return;
-            }
         }
     }
 
@@ -196,7 +173,6 @@ impl BlockCache {
             let mut shard = lock(shard);
             // Read under the lock, so that the last of several concurrent callers sees all charges.
             let left = self.capacity().saturating_sub(self.charged());
-            let left = left.min(self.most_block_bytes.load(Ordering::Relaxed));
             shard.capacity = (left / self.shards.len() as u64) as usize;
             shard.evict_for(0);
         }
@@ -293,12 +269,8 @@ impl BlockCache {
     /// Frees the blocks of a removed sstable. It visits every block, which is too slow for the
     /// event loop.
     pub fn forget(&self, number: u64) {
-        self.remove_all(|slot| slot.number == number);
-    }
-
-    fn remove_all(&self, is_removed: impl Fn(&Slot) -> bool) {
         for shard in &self.shards {
-            let blocks = lock(shard).remove_all(&is_removed);
+            let blocks = lock(shard).forget(number);
             // Their memory may return to the system, which is too slow for the lock.
             drop(blocks);
         }
@@ -587,14 +559,14 @@ impl Shard {
         block
     }
 
-    fn remove_all(&mut self, is_removed: impl Fn(&Slot) -> bool) -> Vec<Block> {
+    fn forget(&mut self, number: u64) -> Vec<Block> {
         let mut blocks = Vec::new();
         for in_main in [false, true] {
             let queue = if in_main { &mut self.main } else { &mut self.small };
             let mut gone = Vec::new();
             let slots = &self.slots;
             queue.retain(|&id| {
-                let stays = !is_removed(&slots[id as usize]);
+                let stays = slots[id as usize].number != number;
                 if !stays {
                     gone.push(id);
                 }
@@ -749,31 +721,6 @@ mod tests {
             assert_eq!(stats.capacity, mib << 20);
             assert!(stats.bytes >= (mib << 20) / 10 * 9, "it is used: {stats:?}");
         }
-    }
-
-    #[test]
-    fn a_limit_of_the_blocks_returns_memory_to_the_system_until_it_is_lifted() {
-        let cache = BlockCache::new(32 << 20);
-        let fill = || {
-            // Every other block is used again, so the policy alone would keep some in each chunk.
-            for i in (0..7_000).chain((0..7_000).step_by(2)) {
-                if cache.get(1, i * 4108, Fetch::Point).is_none() {
-                    cache.insert(1, i * 4108, &block(1, i * 4108, 4_000), Fetch::Point, true);
-                }
-            }
-            check(&cache);
-        };
-        fill();
-        assert!(cache.frames.mapped_bytes() > 24 << 20);
-        cache.limit_blocks(8 << 20);
-        assert!(cache.frames.mapped_bytes() <= (8 << 20) + CHUNK_BYTES);
-        fill();
-        let stats = cache.stats();
-        assert!((7 << 20..=8 << 20).contains(&stats.bytes), "{stats:?}");
-        assert_eq!(stats.capacity, 32 << 20);
-        cache.limit_blocks(u64::MAX);
-        fill();
-        assert!(cache.stats().bytes > 24 << 20);
     }
 
     /// A cache that is smaller than a chunk of frames allocates none.

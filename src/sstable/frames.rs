@@ -21,7 +21,6 @@
 use bytes::Bytes;
 use nix::sys::mman::{self, MapFlags, ProtFlags};
 use std::alloc::{Layout, handle_alloc_error};
-use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZero;
 use std::ptr::NonNull;
@@ -108,21 +107,6 @@ impl Frames {
         let frames = Arc::clone(self);
         let len = payload.len();
         Bytes::from_owner(Frame { frames, chunk, index, memory, len })
-    }
-
-    /// Returns a test for payloads that keep memory beyond the first `bytes` from the system.
-    pub fn beyond(&self, bytes: u64) -> impl Fn(&[u8]) -> bool + use<> {
-        let needed = bytes.div_ceil(CHUNK_BYTES as u64) as usize;
-        let frames = self.lock();
-        let surplus = frames.chunks.iter().flatten().skip(needed);
-        let surplus = BTreeSet::from_iter(surplus.map(|it| it.memory.addr().get() / CHUNK_BYTES));
-        move |payload| surplus.contains(&(payload.as_ptr().addr() / CHUNK_BYTES))
-    }
-
-    /// The memory that is taken from the system.
-    #[cfg(test)]
-    pub fn mapped_bytes(&self) -> usize {
-        self.lock().chunks.iter().flatten().count() * CHUNK_BYTES
     }
 
     /// Ignores poisoning: no update can fail halfway, so the state is consistent after a panic.
@@ -248,7 +232,7 @@ mod tests {
     use super::*;
 
     fn chunks(frames: &Frames) -> usize {
-        frames.mapped_bytes() / CHUNK_BYTES
+        frames.lock().chunks.iter().flatten().count()
     }
 
     #[test]

@@ -41,8 +41,6 @@ pub(crate) struct TableSamples {
     as_of: SequenceNumber,
     /// The puts among which the samples of the present were taken, without the reserved keys.
     present_puts: u64,
-    /// Its bytes without compression.
-    raw_bytes: u64,
 }
 
 impl TableSamples {
@@ -78,12 +76,6 @@ fn present_puts(sstable: &LiveTable) -> u64 {
         if has_past { table.properties().user_keys } else { sstable.meta.entries }
     });
     entries.unwrap_or(sstable.meta.entries).saturating_sub(sstable.meta.deletes)
-}
-
-/// About how much memory all blocks of an sstable would take. It reads nothing.
-fn raw_bytes(sstable: &LiveTable) -> u64 {
-    let raw = sstable.if_open(|it| it.properties().raw_key_bytes + it.properties().raw_value_bytes);
-    raw.unwrap_or(0).max(sstable.meta.bytes)
 }
 
 #[derive(Debug, Default)]
@@ -200,9 +192,7 @@ impl Census {
                 let present_puts = counted.unwrap_or_else(|| {
                     present_puts(&sstable).saturating_sub(reserved_puts(&sstable).unwrap_or(0))
                 });
-                let raw_bytes = raw_bytes(&sstable);
-                let samples = TableSamples { samples, as_of, present_puts, raw_bytes };
-                tables.push((sstable.meta.number, samples));
+                tables.push((sstable.meta.number, TableSamples { samples, as_of, present_puts }));
                 if clock.now().since(began) > JOB_NS {
                     break;
                 }
@@ -247,18 +237,6 @@ impl Census {
             None => present_puts(sstable),
         };
         cx.versions.current().tables().map(keys).sum()
-    }
-
-    /// For each sstable, the memory that its live versions take in blocks. An sstable without
-    /// samples counts with its whole file.
-    pub fn live_block_bytes(&self, cx: &Context) -> impl Iterator<Item = u64> {
-        cx.versions.current().tables().map(|sstable| {
-            let Some(live) = self.bytes(sstable, |it| it.end.is_none()) else {
-                return sstable.meta.bytes;
-            };
-            let raw = self.tables[&sstable.meta.number].raw_bytes;
-            (u128::from(live) * u128::from(raw) / u128::from(sstable.meta.bytes.max(1))) as u64
-        })
     }
 
     /// The totals, apart from the log.

@@ -6,10 +6,8 @@
 //! | `owned_keys` | the range of keys that is left after a split |
 //! | `sampler`, `superseded`, `census` | how large the history and the garbage are |
 //! | `usage` | the same for each key |
-//! | `cache_limit` | how much of the block cache the live data is worth |
 //! | `table_dir`, `unused_files`, `gradual_removal` | the sstables' files, and their removal |
 
-pub(crate) mod cache_limit;
 pub(crate) mod census;
 pub(crate) mod gradual_removal;
 pub(crate) mod history;

@@ -1,6 +1,5 @@
 //! Tests of the engine on the simulated world. `Db` has its own beside it.
 
-mod cache_limit;
 mod changes;
 mod compaction;
 mod compaction_faults;
