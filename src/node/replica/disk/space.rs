@@ -310,8 +310,8 @@ impl Space {
         core.machine.pressure().max(self.crowding)
     }
 
-    /// Slows writers while old versions take more than the `free` space above the reserve. A low
-    /// node slows none, because it accepts only deletes.
+    /// Slows writers while old versions take more than the `free` space above the reserve. A node
+    /// that is low on space slows no writer, because it accepts only deletes.
     fn crowding_at(&self, core: &Core, free: u64) -> Pressure {
         let headroom = free.saturating_sub(self.reserve.usual_bytes());
         if self.is_low() || headroom >= AMPLE_BYTES || old_bytes(core) <= headroom {

@@ -39,7 +39,7 @@ impl Overlap {
     }
 }
 
-/// What decides whether a reply stands.
+/// What decides whether a reply may be sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Verdict {
     /// A GET has seen the state up to this sequence number.
@@ -133,7 +133,7 @@ impl Overlapping {
         self.commands[(id - self.first_id) as usize].reply = Some(reply);
     }
 
-    /// Whether the first command is a GET whose reply must not stand.
+    /// Whether the first command is a GET whose reply must be discarded.
     fn repeats_first(&self) -> bool {
         let Command { line, verdict, .. } = &self.commands[0];
         match verdict {
@@ -160,7 +160,7 @@ impl Overlapping {
     }
 
     /// Removes the first command if it has its reply. Unless it `may_repeat`, a GET whose reply
-    /// must not stand gets an error.
+    /// must be discarded gets an error.
     pub fn take_reply(&mut self, may_repeat: bool) -> Option<Vec<u8>> {
         self.commands.front()?.reply.as_ref()?;
         if may_repeat && self.repeats_first() {

@@ -18,8 +18,8 @@ use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
 pub(super) const INLINE_ID: u64 = 0;
 /// The request id in the frames that HEX shows. A binary client begins with this id.
 const SHOWN_ID: u64 = 1;
-/// The commands in flight have at most about this many bytes. At its lowest rate, a node that slows
-/// its writers down accepts 16 times as much in time, so it need not refuse a few such clients.
+/// The commands in flight have at most about this many bytes. Even at its lowest write rate, a node
+/// admits 16 times as much per second. It therefore need not refuse a few such clients.
 const MAX_IN_FLIGHT_BYTES: usize = 64 << 10;
 /// No further command is sent while the replies that wait for earlier ones have this many bytes.
 const MAX_HELD_BYTES: usize = 256 << 10;
