@@ -7,7 +7,9 @@
 
 use beach_loadgen::embedded::engine::text;
 use beach_loadgen::embedded::{Engine, EngineOptions, Pairs};
-use redb::{Database, Durability, ReadableDatabase, TableDefinition, WriteTransaction};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction,
+};
 use std::path::Path;
 
 const KEYS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("bench");
