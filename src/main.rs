@@ -137,6 +137,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
             Err(e) => wrong(&e, line),
         },
         Command::Verify(args) => code(server::restore::verify(args, &os::env(), &mut out)),
+        Command::Export(args) => code(server::export::run(args, &os::env(), &mut out)),
         Command::CheckConfig(args) => {
             shown(config::check_config(given, args.json, &disk, &mut out), line)
         }

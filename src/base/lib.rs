@@ -3,6 +3,7 @@
 //! - [`access`]: users, their rights, and changes of them.
 //! - [`address`]: `HOST:PORT` as people write it. [`character`]: how an error shows a wrong
 //!   character.
+//! - [`archive`], [`backup`]: the requests that copy the log and the data, and their replies.
 //! - `backoff`: the delays between retries.
 //! - [`ids`]: newtypes for numbers that must not mix.
 //! - [`varint`]: LEB128 integers. `reader`: the bounds-checked reads of all decoders.
@@ -46,6 +47,7 @@ macro_rules! planted {
 pub mod access;
 #[cfg(feature = "full")]
 pub mod address;
+pub mod archive;
 pub mod backoff;
 pub mod backup;
 pub mod batch;

@@ -222,6 +222,8 @@ bugs! {
     ClientLeavesSlowReply: "the client abandons a reply that is still arriving",
     ClientAddsTimeouts: "each step of a call such as try_lock gets a timeout of its own",
     WatchStartsLate: "a watch of the client gets its position at its first read, and misses the changes before",
+    ArchiveSkipsPiece: "the archiver continues after a piece that it could not store",
+    ArchivesUncommitted: "a node offers the archiver the end of its log, and not what it has applied",
 }
 
 impl Bug {

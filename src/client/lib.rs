@@ -169,6 +169,7 @@ pub use aio::{
 #[doc(hidden)]
 pub use {
     crate::core::{Addresses, home::Home},
+    blocking::block_on,
     inspection::{ask_node, clients_once},
     peer_port::{SurveyError, survey},
 };
@@ -182,7 +183,7 @@ use beachdb_env::os::OsDisk;
 use beachdb_proto::{
     KeyList, MonitorRequest, Opcode, Request, Response, ScanRequest, TraceRequest,
 };
-use blocking::{Blocking, Progress, block_on};
+use blocking::{Blocking, Progress};
 use std::borrow::Cow;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

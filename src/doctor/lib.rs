@@ -5,10 +5,12 @@
 //! |---|---|
 //! | [`survey`] | The documents of all nodes, and their changes since an earlier survey |
 //! | [`rules`] | The rules, each with its findings and remedies |
+//! | [`archive`] | The sentence about what a restore from the archive would lose |
 //! | [`new_cluster`] | The notice that a cluster was formed minutes ago |
 //!
 //! This crate is internal to BeachDB. Its API may change in any release.
 
+pub mod archive;
 mod error_texts;
 pub mod new_cluster;
 pub mod rules;

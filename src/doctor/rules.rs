@@ -5,6 +5,7 @@
 //! limits are constants beside the rules.
 
 mod clients;
+mod copies;
 mod directories;
 mod etcd_flags;
 mod logins;
@@ -74,6 +75,7 @@ const RULES: &[Rule] = &[
     Rule::Node(damage),
     Rule::Node(read_only),
     Rule::Cluster(alarms),
+    Rule::Cluster(copies::late_archive),
     Rule::Node(clients::heavy_user),
     Rule::Node(refused),
     Rule::Node(clients::refused_logins),
@@ -84,6 +86,7 @@ const RULES: &[Rule] = &[
     Rule::Node(syncs::stalled_recently),
     Rule::Node(large_writes),
     Rule::Several(lag),
+    Rule::Node(copies::lagging_standby),
     Rule::Node(writers),
     Rule::Node(low_disk),
     Rule::Node(history_cut),
@@ -100,6 +103,7 @@ const RULES: &[Rule] = &[
     Rule::Node(links),
     Rule::Cluster(mixed_clusters),
     Rule::Cluster(versions),
+    Rule::Cluster(copies::unexpected_archive),
     Rule::Several(learners),
     Rule::Several(silent_learners),
     Rule::Several(planned_members),
@@ -1038,19 +1042,18 @@ fn versions(survey: &Survey) -> Option<Finding> {
     )
 }
 
-/// Learners that could vote.
+/// Learners that could vote. A standby must not, because writes would then wait for its site.
 fn learners(survey: &Survey) -> Vec<Finding> {
     let ready = learners_of(survey)
         .filter(|member| member.progress.as_ref().is_some_and(|progress| progress.caught_up));
-    let findings = ready.map(|&MemberStatus { node, .. }| {
-        finding(
-            "learner",
-            Level::Note,
-            &[node],
-            format!("node {node} has caught up but does not vote"),
-        )
-        .seen("it is a learner")
-        .todo(format!("run beachctl member promote {node}"))
+    let findings = ready.filter_map(|&MemberStatus { node, .. }| {
+        let todo = match survey.answers().find(|(other, _)| *other == node) {
+            Some((_, answer)) if answer.status.standby => return None,
+            Some(_) => format!("run beachctl member promote {node}"),
+            None => format!("add its address to --endpoints: doctor cannot see if node {node} is a standby, which must not vote"),
+        };
+        let what = format!("node {node} has caught up but does not vote");
+        Some(finding("learner", Level::Note, &[node], what).seen("it is a learner").todo(todo))
     });
     findings.collect()
 }

@@ -25,9 +25,9 @@ use crate::transfer::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use crate::transfer::snapshot::{Incoming, Outgoing, UnflushedSnapshot};
 use crate::{
     AheadKey, Applied, ChangesRead, EngineError, EngineOptions, EngineStats, FileSnapshot,
-    FrozenSize, Get, GetVersioned, HistorySample, InternalRows, JobOutcome, Pressure, ReadAhead,
-    ReadExtent, Scan, ScanOptions, Scrub, SnapshotFiles, StallReason, TableVersions, Work,
-    WriteState,
+    FrozenSize, Get, GetVersioned, HistorySample, InternalRows, JobOutcome, LiveKeys, Pressure,
+    ReadAhead, ReadExtent, Scan, ScanOptions, Scrub, SnapshotFiles, StallReason, TableVersions,
+    Work, WriteState,
 };
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::change::ChangesOf;
@@ -625,6 +625,12 @@ impl Engine {
     #[must_use]
     pub fn unflushed_snapshot(&self, through: LogIndex) -> Option<UnflushedSnapshot> {
         UnflushedSnapshot::new(&self.cx, self.outgoing.clone(), through)
+    }
+
+    /// Pins the state without the active memtable, to read the current version of each key.
+    #[must_use]
+    pub fn live_keys(&self) -> LiveKeys {
+        LiveKeys::new(&self.cx)
     }
 
     /// Bytes of a snapshot that is taken now.

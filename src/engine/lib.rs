@@ -126,6 +126,7 @@ pub use {
     space::superseded::HistorySample,
     stats::FrozenSize,
     transfer::bulk::BulkLoad,
+    transfer::live::LiveKeys,
     transfer::snapshot::{FileSnapshot, InstallFault, SnapshotFiles},
     transfer::{checkpoint, snapshot},
 };

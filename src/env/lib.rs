@@ -139,6 +139,11 @@ pub trait Disk: Send + Sync {
     /// Opens a file. The name of a new file is durable only after [`Disk::sync_dir`] of its
     /// directory.
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>>;
+    /// Opens a pipe, which can be read only once. The path `-` is the standard input. Returns `None`
+    /// for any other path.
+    fn open_pipe(&self, _path: &Path) -> Option<io::Result<Box<dyn io::Read>>> {
+        None
+    }
     /// Renames a file, replacing the target, or a directory, whose target may be an empty
     /// directory. The rename is durable after [`Disk::sync_dir`] of both directories. The contents
     /// of a renamed directory must be synced separately.

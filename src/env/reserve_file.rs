@@ -243,6 +243,10 @@ impl Disk for ReservingDisk {
         Ok(Arc::new(WritableFile { file, reserve: Arc::clone(&self.0) }))
     }
 
+    fn open_pipe(&self, path: &Path) -> Option<std::io::Result<Box<dyn std::io::Read>>> {
+        self.0.disk.open_pipe(path)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> IoResult<()> {
         self.0.with_room(to, 0, || self.0.disk.rename(from, to))
     }

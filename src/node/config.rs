@@ -147,6 +147,12 @@ pub struct NodeConfig {
     pub keeps_address: bool,
     /// STATUS reports that the node was started with etcd's flags.
     pub has_etcd_flags: bool,
+    /// An archiver should report to this node, so the archive is late without reports.
+    pub expects_archive: bool,
+    /// After a restart, the log is kept for this long, so that a running archiver can report again.
+    pub archiver_wait_ns: u64,
+    /// STATUS reports that the node is meant to stay a learner.
+    pub is_standby: bool,
 }
 
 /// The settings that may change while a node runs. [`NodeConfig`] has fields with the same names.
@@ -169,6 +175,10 @@ pub struct Tuning {
     pub reserve_bytes: u64,
     /// The memory for the recent changes that watches read.
     pub change_buffer_bytes: usize,
+    /// An archiver should report to this node.
+    pub expects_archive: bool,
+    /// The node is meant to stay a learner.
+    pub is_standby: bool,
 }
 
 impl NodeConfig {
@@ -224,6 +234,9 @@ impl NodeConfig {
             name: None,
             keeps_address: false,
             has_etcd_flags: false,
+            expects_archive: false,
+            archiver_wait_ns: 0,
+            is_standby: false,
         }
     }
 

@@ -23,6 +23,9 @@ pub struct Frame {
     pub nodes: Vec<Value>,
     /// What is wrong, the worst first.
     pub findings: Vec<Finding>,
+    /// How much a restore from the archive would lose, if the leader knows an archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<String>,
     /// Recent events. A replay has each one in one frame only.
     pub events: Vec<Event>,
     /// In a replay: the messages since the previous frame.

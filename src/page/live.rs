@@ -144,6 +144,8 @@ impl Composer {
         }
         let findings = diagnose(&survey);
         frame.cluster = survey.cluster().to_owned();
+        let archive = survey.leader().and_then(|(_, leader)| leader.status.archive);
+        frame.archive = archive.as_ref().map(beachdb_doctor::archive::summary);
         self.earlier = Some((now, survey));
 
         // 4. Write each finding with its rule and its nodes, by which the demo recognizes it.

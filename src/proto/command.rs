@@ -6,6 +6,7 @@ use crate::{
     Request, ScanRequest, TraceRequest,
 };
 use beachdb_base::access::{AccessEntry, AccessError};
+use beachdb_base::archive::ArchiveRead;
 use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::BatchRef;
 use beachdb_base::limits::MAX_DEADLINE_MS;
@@ -54,6 +55,7 @@ pub enum Operation<'a> {
     Lease(LeaseRequest<'a>),
     Watch(WatchCommand<'a>),
     Backup(BackupRead),
+    Archive(Box<ArchiveRead>),
     Query(Box<Query>),
     /// Changes users, roles, alarms, login tokens, or the roster. The node reports an invalid
     /// change only after it has checked the sender's rights.
@@ -160,6 +162,9 @@ impl<'a> From<Request<'a>> for Operation<'a> {
             Request::Get { key, .. } if let Some(read) = BackupRead::of_key(key) => {
                 Self::Backup(read)
             }
+            Request::Get { key, .. } if let Some(read) = ArchiveRead::of_key(key) => {
+                Self::Archive(Box::new(read))
+            }
             Request::Get { key, .. } if let Some(query) = Query::of_key(key) => {
                 Self::Query(Box::new(query))
             }
@@ -228,7 +233,7 @@ impl<'a> Operation<'a> {
             Self::Hello(_) => Opcode::Hello,
             Self::Ping => Opcode::Ping,
             Self::Auth(_) => Opcode::Auth,
-            Self::Get { .. } | Self::Backup(_) | Self::Query(_) => Opcode::Get,
+            Self::Get { .. } | Self::Backup(_) | Self::Archive(_) | Self::Query(_) => Opcode::Get,
             Self::MultiGet(_) => Opcode::MultiGet,
             Self::Scan(_) => Opcode::Scan,
             Self::Write { opcode, .. } => *opcode,

@@ -13,6 +13,7 @@ use super::regions::RegionRequest;
 use super::trace::TraceRequest;
 use super::{Opcode, PROTOCOL_VERSION, watch};
 use beachdb_base::access::Secret;
+use beachdb_base::archive::ArchiveRead;
 use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::{BatchError, BatchRef, Op, prefix_end};
 use beachdb_base::limits::{
@@ -612,11 +613,16 @@ fn decode_get(body: &[u8]) -> Result<Request<'_>, RequestError> {
     };
     let snapshot = snapshot_field(opcode, u64::from_be_bytes(*snapshot))?;
     match check_key(key) {
-        Err(source) if BackupRead::of_key(key).is_none() && Query::of_key(key).is_none() => {
-            Err(RequestError::Key { opcode, source })
-        }
+        Err(source) if !is_request(key) => Err(RequestError::Key { opcode, source }),
         _ => Ok(Request::Get { key, snapshot }),
     }
+}
+
+/// Whether a reserved key stands for a request of its own.
+fn is_request(key: &[u8]) -> bool {
+    BackupRead::of_key(key).is_some()
+        || ArchiveRead::of_key(key).is_some()
+        || Query::of_key(key).is_some()
 }
 
 fn decode_multi_get(body: &[u8]) -> Result<MultiGetRequest<'_>, RequestError> {

@@ -48,7 +48,7 @@ pub use {
     clients::connection,
     commands::cli::{Cli, Command, DemoArgs},
     commands::pod::PodNode,
-    commands::{health, recover, rejoin, restore},
+    commands::{export, health, recover, rejoin, restore},
     config::etcd_flags,
     config::process::{end_by_signals, fit_allocator, keep_files_from_others, keep_modes_of},
     config::reload::Reloader,

@@ -74,6 +74,7 @@ use std::borrow::Borrow;
 pub mod dry_run;
 pub mod judge;
 pub mod regions;
+pub mod replay;
 
 /// The byte after [`RESERVED_KEY_PREFIX`] in the key of the members.
 const MEMBERS_ROW: u8 = b'm';

@@ -1,5 +1,5 @@
-//! What the programs share that speak to a person: text in columns, lines on stderr, man pages, and
-//! completions.
+//! What the programs share that speak to a person: text in columns, JSON lines, lines on stderr,
+//! man pages, and completions.
 //!
 //! This crate is internal to BeachDB. Its API may change in any release.
 
@@ -12,6 +12,7 @@ macro_rules! eprintln {
     };
 }
 
+pub mod json;
 #[allow(clippy::disallowed_methods, reason = "it writes files for the user")]
 pub mod pages;
 pub mod text;

@@ -189,6 +189,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::TableNotSynced => {
             "a table is being written back when it is named, and the commit of ext4's journal waits for that"
         }
+        Bug::ArchiveSkipsPiece | Bug::ArchivesUncommitted => "these rounds have no archiver",
         Bug::CutLogOpens => "these rounds cut no log short",
         Bug::LeaseAfterTransfer | Bug::FailoverIgnoresLease => "these rounds do not read by lease",
         Bug::PutResetsVersion => "these clients compare no versions",

@@ -1,47 +1,63 @@
-//! The readers of the two files that `beachd restore` accepts.
+//! The readers of the files that `beachd restore` accepts.
 
-use beachdb_base::backup::{self, BackupWriter, PIECE_BYTES, RegionHead};
+use beachdb_archive::backup::{BackupWriter, Origin};
+use beachdb_archive::piece::{PieceHead, PieceReader, PieceWriter};
+use beachdb_base::archive::{LogState, Position, put_entry};
+use beachdb_base::backup::{LiveKey, PART_BYTES, RegionHead};
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::region::KeyRange;
-use beachdb_base::{LogIndex, Membership, RegionId, SequenceNumber};
-use beachdb_env::sim::SimDisk;
-use beachdb_env::{Disk, OpenMode};
+use beachdb_base::{ClusterUid, LogIndex, Membership, RegionId, SequenceNumber, Term};
 use beachdb_etcd::SnapshotFile;
 use beachdb_node::BackupFile;
-use std::path::Path;
 
 /// The smallest page size of bbolt, which keeps the seeds short.
 const PAGE_BYTES: usize = 512;
 
-/// The input is tried as a file, and as the head of a region in a file with correct checksums.
+/// The input is tried as a backup, as a piece, and as the replies from which they are made.
 pub fn backup_file(data: &[u8]) {
-    drop(backup::read_sections(data));
+    drop(BackupFile::open(data).and_then(|mut backup| backup.verify()));
+    if let Ok(mut piece) = PieceReader::open(data) {
+        while let Ok(Some(entry)) = piece.next_entry() {
+            assert!((piece.head().first..=piece.head().end.index).contains(&entry.index));
+        }
+    }
+    drop(LogState::decode(data));
+    if let Some(key) = LiveKey::take(&mut &*data) {
+        let mut encoded = Vec::new();
+        key.encode(&mut encoded);
+        assert!(data.starts_with(&encoded), "a key has one spelling");
+    }
+
     let Some(head) = RegionHead::decode(data) else { return };
     assert_eq!(head.encode(), data, "a head has one spelling");
-    if head.bytes > PIECE_BYTES as u64 {
+    if head.bytes > PART_BYTES as u64 {
         return;
     }
-    let Some(file) = sealed_backup(head.clone()) else { return };
-    let disk = SimDisk::new(1);
-    let path = Path::new("/backup");
-    disk.write_file(path, &file);
-    let backup =
-        BackupFile::open(disk.open(path, OpenMode::Read).unwrap()).expect("it was written");
-    assert_eq!(Vec::from_iter(backup.regions()), [&head]);
+    let Some(file) = sealed_backup(&head) else { return };
+    let mut backup = BackupFile::open(&file[..]).expect("it was written");
+    assert_eq!(backup.sections()[0].head, head);
     assert!(matches!(backup.verify(), Ok(0) | Err(_)), "zeros are no sstable");
 }
 
-fn sealed_backup(head: RegionHead) -> Option<Vec<u8>> {
+fn sealed_backup(head: &RegionHead) -> Option<Vec<u8>> {
     let mut writer = BackupWriter::new(Vec::new()).unwrap();
-    let piece = vec![0; head.piece_len(0)];
-    writer.begin_region(head).unwrap();
-    if !piece.is_empty() {
-        writer.add_piece(&piece).unwrap();
+    writer.begin_region(head, Origin { uid: ClusterUid(7), unix_ms: 1 }, true).unwrap();
+    if head.bytes > 0 {
+        writer.add(&vec![0; head.bytes as usize]).unwrap();
     }
     writer.finish().ok()
 }
 
-/// A head and a whole file for each description of a snapshot.
+fn sealed_piece() -> Vec<u8> {
+    let end = Position { index: LogIndex(9), ..Position::default() };
+    let mut writer = PieceWriter::new(Vec::new(), PieceHead { first: LogIndex(8), end }).unwrap();
+    let mut page = Vec::new();
+    [b"one", b"two"].iter().for_each(|payload| put_entry(&mut page, Term(2), *payload));
+    writer.add(&page).unwrap();
+    writer.finish().unwrap()
+}
+
+/// A head and a whole file for each description of a snapshot, and a piece.
 pub fn backup_seeds(descriptions: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let seeds = descriptions.into_iter().flat_map(|description| {
         let body = beachdb_engine::snapshot::SnapshotBody::decode(&description);
@@ -54,9 +70,9 @@ pub fn backup_seeds(descriptions: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
             members: (LogIndex::ZERO, Membership::new()),
             description,
         };
-        [head.encode(), sealed_backup(head).unwrap()]
+        [head.encode(), sealed_backup(&head).unwrap()]
     });
-    seeds.collect()
+    seeds.chain([sealed_piece()]).collect()
 }
 
 /// The input is a database of bbolt. It gets a correct SHA-256.

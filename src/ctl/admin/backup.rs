@@ -1,16 +1,19 @@
 //! backup: downloads the sstables of each region into one file.
 //!
 //! ```text
-//!  each region:  a read selects a node ─▶ begin: the node flushes ─▶ piece ─▶ piece ─▶ …
+//!  each region:  a read selects a node ─▶ begin: the node flushes ─▶ part ─▶ part ─▶ …
 //! ```
 //!
 //! Invariants:
 //! - Without `--stale`, a region has every write that was acknowledged before its download began.
-//! - All pieces of a region come from one connection, because the node pins its sstables for it.
+//! - All parts of a region come from one connection, because the node pins its sstables for it.
 //! - The exit code is 0 only if the whole backup was written, even if the reader closes the pipe.
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
+mod after;
 mod destination;
+mod follow;
+mod notes;
 
 use crate::bulk::progress::Progress;
 use crate::cli::args::Backup;
@@ -19,9 +22,12 @@ use crate::cluster::session::Session;
 use crate::keys::outcome::print_staleness;
 use crate::text::exit::Exit;
 use crate::text::output::Failure;
+use beachdb_archive::FileError;
+use beachdb_archive::backup::{BackupWriter, Origin};
 use beachdb_base::SequenceNumber;
-use beachdb_base::backup::{BackupError, BackupRead, BackupWriter, RegionHead};
+use beachdb_base::backup::{BackupRead, RegionHead};
 use beachdb_client::{Client, ClientError, ErrorCode};
+use beachdb_env::os::wall_clock;
 use beachdb_proto::{Request, Response};
 use beachdb_terminal::text::size;
 use bytes::Bytes;
@@ -37,6 +43,9 @@ pub fn run(session: &mut Session, args: &Backup) -> Result<(), Failure> {
     session.out.json &= !is_stdout;
     if session.global.region.is_some() {
         return Err(Failure::Usage("a backup has all regions: remove --region".into()));
+    }
+    if args.follow {
+        return follow::run(session, args);
     }
     let begun = Instant::now();
     let destination = match is_stdout {
@@ -78,7 +87,7 @@ fn write(
         }
     };
     let destination = writer.finish().map_err(|error| match error {
-        BackupError::Io(error) => not_written(error),
+        FileError::Io(error) => not_written(error),
         error => Failure::NotServed(error.to_string()),
     })?;
     Ok((destination.complete()?, regions))
@@ -95,7 +104,8 @@ fn download(
     // A client with one endpoint cannot move to another node.
     let mut client = session.connect(&endpoint)?;
     client.set_timeout(args.wait.max(session.global.timeout));
-    let head = RegionHead::decode(&read(&mut client, BackupRead::Begin)?).ok_or_else(|| {
+    let begin = if args.no_history { BackupRead::BeginKeys } else { BackupRead::Begin };
+    let head = RegionHead::decode(&get(&mut client, &begin.key())?).ok_or_else(|| {
         Failure::Failed(format!(
             "{endpoint} replied in an unknown format; use a beachctl of its version"
         ))
@@ -104,26 +114,49 @@ fn download(
         let why = format!("{endpoint} was restarted, and has not caught up yet; {NO_BACKUP}");
         return Err(Failure::NotServed(why));
     }
-    let result = json!({
-        "region": head.region.0, "endpoint": endpoint, "last_seq": head.last_seq.0,
-        "bytes": head.bytes, "cluster_uid": client.cluster_uid().to_string(),
-    });
+    let origin = Origin { uid: client.cluster_uid(), unix_ms: wall_clock().as_millis() as u64 };
 
-    let mut progress = Progress::new("downloaded", Some(head.bytes)).of_command("backup");
-    writer.begin_region(head).map_err(not_written)?;
-    let mut due = Instant::now();
-    while let Some(offset) = writer.next_piece() {
-        std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        let piece = read(&mut client, BackupRead::Piece(offset)).map_err(|error| {
+    // The length of the keys alone is not known in advance.
+    let total = (!args.no_history).then_some(head.bytes);
+    let mut progress = Progress::new("downloaded", total).of_command("backup");
+    writer.begin_region(&head, origin, !args.no_history).map_err(not_written)?;
+    let (mut pace, mut bytes) = (Pace::new(args.rate), 0);
+    while let Some(read) = writer.next_read() {
+        pace.wait();
+        let part = get(&mut client, &read.key()).map_err(|error| {
             Failure::NotServed(format!("the download has failed: {error}; {NO_BACKUP}"))
         })?;
-        writer.add_piece(&piece).map_err(not_written)?;
-        progress.advance_bytes(offset + piece.len() as u64);
-        // Time that was lost is not made up for, because a burst would delay other clients.
-        let interval = Duration::from_secs_f64(piece.len() as f64 / args.rate as f64);
-        due = (due + interval).max(Instant::now());
+        writer.add(&part).map_err(not_written)?;
+        bytes += part.len() as u64;
+        progress.advance_bytes(bytes);
+        pace.count(part.len());
     }
-    Ok(result)
+    Ok(json!({
+        "region": head.region.0, "endpoint": endpoint, "last_seq": head.last_seq.0,
+        "bytes": bytes, "cluster_uid": origin.uid.to_string(),
+    }))
+}
+
+/// Limits a download to a number of bytes per second.
+struct Pace {
+    rate: u64,
+    due: Instant,
+}
+
+impl Pace {
+    fn new(rate: u64) -> Self {
+        Self { rate, due: Instant::now() }
+    }
+
+    fn wait(&self) {
+        std::thread::sleep(self.due.saturating_duration_since(Instant::now()));
+    }
+
+    /// Time that was lost is not made up for, because a burst would delay other clients.
+    fn count(&mut self, bytes: usize) {
+        let interval = Duration::from_secs_f64(bytes as f64 / self.rate as f64);
+        self.due = (self.due + interval).max(Instant::now());
+    }
 }
 
 /// Reads a key of the region, so that the session stays with a node that can serve it. A follower
@@ -149,8 +182,9 @@ fn select_node(session: &mut Session, is_stale: bool) -> Result<SequenceNumber, 
     }
 }
 
-fn read(client: &mut Client, step: BackupRead) -> Result<Bytes, ClientError> {
-    match client.call(&Request::Get { key: &step.key(), snapshot: SequenceNumber::ZERO })? {
+/// The value of a reserved key.
+fn get(client: &mut Client, key: &[u8]) -> Result<Bytes, ClientError> {
+    match client.call(&Request::Get { key, snapshot: SequenceNumber::ZERO })? {
         Response::Value { value, .. } => Ok(value),
         other => Err(unexpected(client, &other)),
     }
@@ -175,9 +209,10 @@ fn explain(failure: Failure) -> Failure {
                 "only an admin may make a backup, or a user who was added with --backup".into();
         }
         ErrorCode::ReservedKey => {
-            reply.message = "this node runs a version without backups: upgrade it, or use \
+            reply.message =
+                "this node runs a version without this kind of backup: upgrade it, or use \
                              beachctl checkpoint"
-                .into();
+                    .into();
         }
         _ => {}
     }

@@ -12,6 +12,7 @@ use crate::text::output::Failure;
 use beachdb_base::LeaseId;
 use beachdb_base::batch::prefix_end;
 use beachdb_client::ScanOptions;
+use beachdb_terminal::json::exported_pair;
 use leases::{LeaseLookup, LeasedKeys};
 use std::io::{self, BufWriter, Write};
 
@@ -36,7 +37,7 @@ pub fn run(session: &mut Session, args: &Export) -> Result<(), Failure> {
             _ => Failure::Noted(error, "the export is incomplete"),
         };
         let entry = entry.map_err(failure)?;
-        let mut document = line::encode(&entry.key, &entry.value);
+        let mut document = exported_pair(&entry.key, &entry.value);
 
         match leases.as_mut().map(|leases| leases.next(&entry.key, entries.snapshot())) {
             None => document["lease"] = line::UNKNOWN_LEASE.into(),

@@ -1350,7 +1350,7 @@ pub struct TransferLeader {
     pub node: Option<u64>,
 }
 
-/// Download all data, history, and users into one file
+/// Download all data into one file, or keep an archive of the log
 #[derive(ClapArgs, Debug)]
 #[command(after_help = Page::default()
     .note("The file has the keys, their history, the leases, and the users. It is not encrypted. \
@@ -1362,7 +1362,14 @@ pub struct TransferLeader {
   beachctl backup - | ssh vault 'cat > monday.backup'")
     .note("To check the file, run beachd verify FILE. To restore it, run beachd restore --from \
            FILE. Both refuse a backup that was interrupted.")
+    .note("With --follow, FILE is the directory of an archive, and the command runs until it is \
+           stopped. It writes a backup, and then the new log entries of each second. beachd \
+           restore --from DIR then restores any second. It needs a cluster with one region.")
+    .note("/bin/sh runs the command of --after. $BEACH_PATH is the new file, and $BEACH_NAME is \
+           its name in the archive, UID/FILE. The command is repeated until it succeeds, and may \
+           run again after a restart. It may run for a base and for a piece at the same time.")
     .example("beachctl backup monday.backup")
+    .example("beachctl backup --follow /var/lib/beachd-archive --keep 7d")
     .example("beachctl --endpoints 10.0.0.2:7400 backup rescue.backup --stale --rate off")
     .json("{\"file\",\"bytes\",\"seconds\",\"regions\":[{\"region\",\"endpoint\",\"last_seq\",\
            \"bytes\",\"cluster_uid\"}]}")
@@ -1370,18 +1377,37 @@ pub struct TransferLeader {
 pub struct Backup {
     /// The file to create on this machine; it must not exist. - is stdout
     pub file: PathBuf,
+    /// Omit the old versions of the keys
+    #[arg(long)]
+    pub no_history: bool,
+    /// Keep an archive in the directory FILE, until the command is stopped
+    #[arg(long, conflicts_with_all = ["stale", "no_history"])]
+    pub follow: bool,
+    /// With --follow: remove the files that no restore to a moment within this time needs
+    /// [default: remove nothing]
+    #[arg(long, value_name = "TIME", requires = "follow", value_parser = parse_duration)]
+    pub keep: Option<Duration>,
+    /// With --follow: run this command for each new file, which counts as archived only after it
+    /// has succeeded
+    #[arg(long, value_name = "COMMAND", requires = "follow", value_parser = parse_command)]
+    pub after: Option<String>,
     /// Use any node, even without a majority; the age of its data is printed to stderr
     #[arg(long)]
     pub stale: bool,
     /// Maximum download rate, in bytes per second; off means no limit
     #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = parse_rate)]
     pub rate: u64,
-    /// How long to wait for the node's flush, and then for each piece of the download
+    /// How long to wait for the node's flush, and then for each part of the download
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
     pub wait: Duration,
 }
 
-/// At a lower rate, the node would end the backup during the pause between two pieces.
+/// An empty command, as from an unset variable, would succeed without copying anything.
+fn parse_command(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("the command is empty") } else { Ok(text.to_owned()) }
+}
+
+/// At a lower rate, the node would end the backup during the pause between two parts.
 fn parse_rate(text: &str) -> Result<u64, String> {
     let rate = if text == "off" { Ok(u64::MAX) } else { parse_bytes(text) };
     let rate = Some(rate.map_err(|e| format!("{e}; off means no limit"))?);

@@ -138,8 +138,14 @@ pub fn report(survey: &Survey, findings: &[Finding]) -> String {
         None => "no leader answered".to_owned(),
     };
     let all = survey.nodes.len();
+    // A late archive has a finding.
+    let archive = survey.leader().and_then(|(_, leader)| leader.status.archive);
+    let archive = match archive.filter(|archive| !(archive.expected && archive.late)) {
+        Some(archive) => format!("archive: {}\n", beachdb_doctor::archive::summary(&archive)),
+        None => String::new(),
+    };
     format!(
-        "cluster {cluster}: {answered} of {all} nodes answered, {leader}\n{}",
+        "cluster {cluster}: {answered} of {all} nodes answered, {leader}\n{archive}{}",
         findings_text(findings)
     )
 }

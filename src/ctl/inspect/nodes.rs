@@ -11,7 +11,8 @@ use crate::text::output::{Failure, table};
 use crate::text::printable::fetch;
 use crate::text::readable::is_terminal;
 use beachdb_client::Client;
-use beachdb_doctor::new_cluster;
+use beachdb_doctor::survey::time;
+use beachdb_doctor::{archive, new_cluster};
 use beachdb_proto::documents::{Document, Stats, Status};
 use beachdb_terminal::text::{or_dash, size};
 use std::collections::BTreeSet;
@@ -54,6 +55,7 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
         .to_vec(),
     ];
     let mut notes = Vec::new();
+    let has_leader = answers.iter().flat_map(|answer| &answer.document).any(|it| it.is_leader());
     for Answer { endpoint, node, document } in &answers {
         match document {
             Ok(document) => {
@@ -62,6 +64,10 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
                 // Scripts rely on the columns and on an empty stderr, so this is only for people.
                 let space = if is_terminal() { document.space.map(contents) } else { None };
                 let (rivals, replicas) = (rivals(document), differences(document));
+                // Only the leader knows all committed entries.
+                let archive = document.archive.filter(|_| document.is_leader() || !has_leader);
+                let archive = archive.as_ref().map(archive::summary);
+                let standby = document.is_standby().then(|| standby_age(document));
                 for (name, why) in [
                     ("space", &space),
                     ("state", &state),
@@ -70,6 +76,8 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
                     ("read fault", &document.read_fault),
                     ("rival", &rivals),
                     ("replicas", &replicas),
+                    ("archive", &archive),
+                    ("standby", &standby),
                 ] {
                     notes.extend(why.as_ref().map(|why| format!("{endpoint}: {name}: {why}")));
                 }
@@ -113,6 +121,13 @@ fn other_members(answers: &[Answer<Document<Status>>]) -> Vec<(u64, String)> {
     members.sort_by_key(|(id, address)| (id.clone(), !is_given(address), address.is_empty()));
     members.retain(|(id, address)| seen.insert(id.clone()) && !is_given(address));
     members.into_iter().map(|((_, node), address)| (node, address.to_owned())).collect()
+}
+
+fn standby_age(status: &Status) -> String {
+    match status.age_ms {
+        Some(ms) => format!("its data is {} old", time(ms.saturating_mul(1_000_000))),
+        None => "it has not reached a leader since it started".to_owned(),
+    }
 }
 
 fn rivals(status: &Status) -> Option<String> {

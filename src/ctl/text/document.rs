@@ -7,11 +7,11 @@
 //! | the bytes | `base64` | `key_base64` |
 
 use super::escapes::show;
-use super::readable;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use std::fmt::{self, Display};
+
+pub use beachdb_terminal::json::Line;
 
 /// Adds a key to a document.
 pub fn add_key(document: &mut Value, key: &[u8], hex: bool) {
@@ -41,31 +41,6 @@ fn add_exact(document: &mut Value, [text, base64]: [&str; 2], bytes: &[u8]) {
         document[text] = exact.into();
     }
     document[base64] = STANDARD.encode(bytes).into();
-}
-
-/// A document as one line that is safe on a terminal: control characters that JSON allows are
-/// escaped, too. If stdout is a terminal, so are all invisible characters.
-pub struct Line<'a, T = Value>(pub &'a T);
-
-impl<T: Display> Display for Line<'_, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = self.0.to_string();
-        let mut written = 0;
-        // They are only in strings, because everything else in JSON is ASCII.
-        for (at, found) in text.char_indices().filter(|(at, c)| needs_escape(&text[..*at], *c)) {
-            f.write_str(&text[written..at])?;
-            for unit in found.encode_utf16(&mut [0; 2]) {
-                write!(f, "\\u{unit:04x}")?;
-            }
-            written = at + found.len_utf8();
-        }
-        f.write_str(&text[written..])
-    }
-}
-
-fn needs_escape(before: &str, c: char) -> bool {
-    matches!(c, '\u{7f}'..='\u{9f}')
-        || !c.is_ascii() && readable::is_terminal() && !readable::is_readable(before, c)
 }
 
 #[cfg(test)]

@@ -4,21 +4,14 @@
 //! reader could not [see](is_readable) keeps its escapes.
 
 use super::escapes;
-use beachdb_base::character::is_visible;
 use beachdb_proto::text;
+use beachdb_terminal::json::is_spacing;
 use std::io::{self, IsTerminal};
-use std::sync::LazyLock;
 
-static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+pub use beachdb_terminal::json::{is_readable, is_terminal};
 
 /// The length of `\xNN`.
 const ESCAPE_LEN: usize = 4;
-
-/// Whether stdout is a terminal.
-#[must_use]
-pub fn is_terminal() -> bool {
-    *IS_TERMINAL
-}
 
 /// A key or a value for stdout.
 #[must_use]
@@ -52,26 +45,6 @@ pub fn is_printable(bytes: &[u8]) -> bool {
     let is_plain =
         |line: &str| line.char_indices().all(|(at, c)| c == '\t' || is_readable(&line[..at], c));
     text.split('\n').all(|line| is_plain(line.strip_suffix('\r').unwrap_or(line)))
-}
-
-/// Whether a character may reach a terminal as it is. `before` is the text that precedes it.
-#[must_use]
-pub fn is_readable(before: &str, found: char) -> bool {
-    let follows = |test: fn(char) -> bool| before.chars().next_back().is_some_and(test);
-    match found {
-        // Joiners shape Persian words and emojis.
-        '\u{200c}' | '\u{200d}' => follows(|c| c == '\u{fe0f}' || !c.is_ascii() && is_visible(c)),
-        // This selector colors an emoji or a keycap.
-        '\u{fe0f}' => {
-            follows(|c| matches!(c, '0'..='9' | '#' | '*') || !c.is_ascii() && is_visible(c))
-        }
-        _ => is_spacing(found) || is_visible(found),
-    }
-}
-
-/// The soft hyphen, and the wide, thin, and non-breaking spaces of ordinary prose.
-const fn is_spacing(found: char) -> bool {
-    matches!(found, '\u{a0}' | '\u{ad}' | '\u{2000}'..='\u{200a}' | '\u{202f}' | '\u{3000}')
 }
 
 /// Replaces the escapes of each visible character with the character.

@@ -30,6 +30,7 @@ use crate::read::level_iter::LevelIter;
 use crate::read::merge::{Merge, Source};
 use crate::read::run::{Run, RunIter, RunLimits};
 use crate::read::visible::{SearchEnd, Visible};
+use beachdb_base::backup::LiveKey;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, SCAN_SLICE_STEPS};
 use beachdb_base::{KeyVersion, SequenceNumber};
@@ -108,6 +109,18 @@ pub struct ScanEntry {
     pub lease: beachdb_base::LeaseId,
     /// Whether a transaction has written it.
     pub is_of_txn: bool,
+}
+
+impl ScanEntry {
+    /// Its form in a backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn as_live(&self) -> LiveKey<'_> {
+        let Self { key, seq, value, version, created, lease, is_of_txn } = self;
+        let version =
+            KeyVersion { version: *version, created: *created, modified: *seq, lease: *lease };
+        LiveKey { key, version, is_of_txn: *is_of_txn, value }
+    }
 }
 
 /// A part of a scan.

@@ -20,6 +20,8 @@ use crate::options::TableFormat;
 use crate::read::merge::{Merge, Source};
 use crate::space::table_dir::TableDir;
 use crate::{EngineError, EngineOptions};
+use beachdb_base::backup::LiveKey;
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::internal_key::ValueKind;
 use beachdb_base::limits::MAX_FILE_NUMBER;
 use beachdb_base::{KeyVersion, LogIndex, SequenceNumber, Term, key_version};
@@ -72,6 +74,16 @@ impl BulkLoad {
     ) -> Result<(), EngineError> {
         self.stored.extend_from_slice(value);
         self.add(key, seq, ValueKind::Put)
+    }
+
+    /// Adds a key or a row that a scan of another engine has returned.
+    pub fn put_live(&mut self, live: &LiveKey<'_>) -> Result<(), EngineError> {
+        let LiveKey { key, version, is_of_txn, value } = *live;
+        if (is_of_txn || version.is_plain()) && !key.starts_with(RESERVED_KEY_PREFIX) {
+            self.put_versioned(key, version, 0, value)
+        } else {
+            self.put(key, version.modified, value)
+        }
     }
 
     /// Adds a delete.

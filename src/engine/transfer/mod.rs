@@ -4,8 +4,10 @@
 //! |---|---|
 //! | [`snapshot`] | sending sstables to another replica, and installing received ones |
 //! | [`checkpoint`] | a copy of the flushed data, made with hard links |
+//! | `live` | reads the current version of each key, for a backup without the history |
 //! | `bulk` | builds the files of a new engine from imported versions |
 
 pub(crate) mod bulk;
 pub mod checkpoint;
+pub(crate) mod live;
 pub mod snapshot;

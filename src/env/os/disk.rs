@@ -31,10 +31,13 @@ use crate::{DirEntry, Disk, File, HeldDir, IoResult, LockGuard, OpenMode};
 use nix::{errno::Errno, fcntl};
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions, TryLockError};
-use std::io;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsFd;
 #[cfg(target_os = "linux")]
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{
+    DirBuilderExt, FileExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt,
+};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -168,6 +171,21 @@ impl Disk for OsDisk {
             return Err(error("open", path, None, why));
         }
         Ok(Arc::new(OsFile { path: path.to_path_buf(), file }))
+    }
+
+    fn open_pipe(&self, path: &Path) -> Option<io::Result<Box<dyn io::Read>>> {
+        let opened = if path == Path::new("-") {
+            // The copy of the descriptor bypasses the lock and the buffer of `Stdin`.
+            io::stdin().as_fd().try_clone_to_owned().map(fs::File::from)
+        } else if fs::metadata(path).ok()?.file_type().is_fifo() {
+            fs::File::open(path)
+        } else {
+            return None;
+        };
+        Some(opened.and_then(|file| match file.is_terminal() {
+            true => Err(io::Error::other("stdin is a terminal; use a pipe, or name a file")),
+            false => Ok(Box::new(file) as _),
+        }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> IoResult<()> {

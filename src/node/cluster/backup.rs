@@ -2,8 +2,10 @@
 //!
 //! ```text
 //!  begin ─▶ freeze ─▶ flushes ─▶ pin the sstables ─▶ reply: the region's head
-//!  piece ─▶ a job in Lane::Maintenance ─▶ reply: its bytes
+//!  part  ─▶ a job in Lane::Maintenance ─▶ reply: its bytes
 //! ```
+//!
+//! A backup without the history pins the same state, but its jobs read the keys instead.
 //!
 //! The pin is that of a snapshot for a follower, so a backup writes no copy on this node. If the
 //! disk has no space for the flushes, a job builds their sstables in memory. Only one backup at a
@@ -12,16 +14,19 @@
 //! Invariants:
 //! - A backup has everything that was applied when it began. It needs no other node.
 //! - A backup belongs to one connection, and has at most one open request.
-//! - A backup keeps replaced sstables on the disk. It therefore ends with its last piece, with its
+//! - A backup keeps replaced sstables on the disk. It therefore ends with its last part, with its
 //!   connection, or after [`IDLE_NS`] without a request.
 
+use super::archive;
 use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::table::{Slot, Ticket};
 use crate::requests::tasks::{self, with};
-use beachdb_base::backup::{BackupRead, PIECE_BYTES, RegionHead};
-use beachdb_base::{LogIndex, Nanos, RegionId, SequenceNumber};
+use beachdb_base::archive::Position;
+use beachdb_base::backup::{BackupRead, PART_BYTES, RegionHead};
+use beachdb_base::{LogIndex, Membership, Nanos, RegionId, SequenceNumber};
+use beachdb_engine::LiveKeys;
 use beachdb_engine::snapshot::SnapshotBody;
 use beachdb_env::Lane;
 use beachdb_proto::Refusal;
@@ -41,7 +46,13 @@ enum Backup {
     /// A task works for this request.
     Working(Ticket),
     /// No request has been open since this time.
-    Idle(SnapshotSource, Nanos),
+    Idle(Source, Nanos),
+}
+
+/// The pinned state that a backup reads.
+enum Source {
+    Tables(SnapshotSource),
+    Keys(Box<LiveKeys>),
 }
 
 #[derive(Default)]
@@ -62,7 +73,7 @@ pub(super) const fn value(value: Bytes, applied: SequenceNumber) -> Response {
 }
 
 impl Backups {
-    /// Admits a request for the head or for a piece, or returns its refusal.
+    /// Admits a request for the head or for a part, or returns its refusal.
     pub fn admit(
         &mut self,
         cx: &mut Context,
@@ -76,7 +87,11 @@ impl Backups {
             (_, Some(Backup::Working(_))) => {
                 return bad("this connection already waits for a part of its backup");
             }
-            (BackupRead::Begin, None) if progress.by_connection.len() >= MAX_BACKUPS => {
+            (_, None) if !read.begins() => {
+                return bad("the backup was interrupted by a lost connection or a long pause; \
+                    make a new one");
+            }
+            (_, None) if progress.by_connection.len() >= MAX_BACKUPS => {
                 let message = format!("{MAX_BACKUPS} backups of this node are in progress; retry");
                 return Err(cx.admission.busy(
                     Effect::None,
@@ -85,14 +100,11 @@ impl Backups {
                     message,
                 ));
             }
-            (BackupRead::Piece(_), None) => {
-                return bad("the backup was interrupted by a lost connection or a long pause; \
-                    make a new one");
-            }
-            (BackupRead::Piece(at), Some(Backup::Idle(source, _))) if at >= source.meta.bytes => {
-                return bad("the offset is after the end of the backup");
-            }
-            _ => {}
+            (BackupRead::Part(at), Some(Backup::Idle(Source::Tables(source), _)))
+                if at < source.meta.bytes => {}
+            (BackupRead::NextKeys, Some(Backup::Idle(Source::Keys(_), _))) => {}
+            _ if read.begins() => {}
+            _ => return bad("the backup has no such part, or the offset is after its end"),
         }
 
         cx.admit(ticket)?;
@@ -103,12 +115,15 @@ impl Backups {
         let backups = self.clone();
         tasks::serve(cx, ticket, async move |ticket| {
             let result = match (read, before) {
-                (BackupRead::Piece(offset), Some(Backup::Idle(source, _))) => {
-                    read_piece(ticket, source, offset).await
+                (BackupRead::Part(offset), Some(Backup::Idle(Source::Tables(source), _))) => {
+                    read_part(ticket, source, offset).await
+                }
+                (BackupRead::NextKeys, Some(Backup::Idle(Source::Keys(keys), _))) => {
+                    read_keys(ticket, keys).await
                 }
                 (_, earlier) => {
                     drop(earlier);
-                    backups.begin(ticket).await
+                    backups.begin(ticket, read).await
                 }
             };
             backups.end_request(ticket, result)
@@ -116,7 +131,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Keeps the source for the next piece, or ends the backup.
+    /// Keeps the source for the next part, or ends the backup.
     fn end_request(&self, ticket: &Slot, result: Part) -> Result<Response, Refusal> {
         // After a cancelled request, the connection may have begun another backup.
         if !ticket.is_open() {
@@ -132,25 +147,40 @@ impl Backups {
     }
 
     /// Pins everything that is applied now, and replies with its head.
-    async fn begin(&self, ticket: &Slot) -> Part {
-        let through = with(|cx| {
+    async fn begin(&self, ticket: &Slot, read: BackupRead) -> Part {
+        let frozen = with(|cx| {
             cx.replica.machine_mut().freeze();
             cx.replica.machine_mut().maintain(cx.now, false);
-            cx.replica.machine().applied().0
+            Position { index: cx.replica.machine().applied().0, ..archive::position(&cx.replica) }
         });
-        let source = match tasks::until(|cx| flushed(cx, through)).await {
-            Ok(()) => with(pin),
-            Err(no_space) => self.build_in_memory(ticket, through, no_space).await?,
+        let source = match tasks::until(|cx| flushed(cx, frozen.index)).await {
+            // The keys can also be read from the memtables that a full disk keeps.
+            _ if read == BackupRead::BeginKeys => {
+                Some(Source::Keys(with(|cx| cx.replica.machine().live_keys()).into()))
+            }
+            Ok(()) => with(pin).map(Source::Tables),
+            Err(no_space) => {
+                self.build_in_memory(ticket, frozen.index, no_space).await?.map(Source::Tables)
+            }
         };
 
         with(|cx| {
-            let Some(head) = source.as_ref().and_then(|source| head_of(cx, source)) else {
+            let Some((index, head)) = source.as_ref().and_then(|it| head_of(cx, it)) else {
                 let message = "this node has no data yet; use a member of the cluster";
                 return Err(ticket.refusal(ErrorCode::BadRequest, message));
             };
             let by = cx.logged_name(ticket.caller());
             log::info!("backup: begins last_seq={} bytes={} by={by:?}", head.last_seq, head.bytes);
-            Ok((value(head.encode().into(), head.last_seq), source))
+
+            // A slow flush must not make the base seem newer than it is.
+            let mut reply = Vec::new();
+            if read == BackupRead::BeginBase {
+                let time =
+                    if index == frozen.index { frozen } else { archive::position(&cx.replica) };
+                reply = Position { index, revision: head.last_seq, ..time }.encode();
+            }
+            reply.extend(head.encode());
+            Ok((value(reply.into(), head.last_seq), source))
         })
     }
 
@@ -189,18 +219,33 @@ impl Backups {
     }
 }
 
-/// The reply to a request, and the source of the pieces that remain.
-type Part = Result<(Response, Option<SnapshotSource>), Refusal>;
+/// The reply to a request, and the source of the parts that remain.
+type Part = Result<(Response, Option<Source>), Refusal>;
 
-async fn read_piece(ticket: &Slot, source: SnapshotSource, offset: u64) -> Part {
+async fn read_part(ticket: &Slot, source: SnapshotSource, offset: u64) -> Part {
     let left = source.meta.bytes - offset;
-    let read = source.read(offset, left.min(PIECE_BYTES as u64) as usize);
-    let source = (left > PIECE_BYTES as u64).then_some(source);
+    let read = source.read(offset, left.min(PART_BYTES as u64) as usize);
+    let source = (left > PART_BYTES as u64).then_some(Source::Tables(source));
 
-    let piece = tasks::job(Lane::Maintenance, read).await;
-    let (piece, _) =
-        piece.map_err(|error| ticket.refusal(ErrorCode::ReadError, error.to_string()))?;
-    Ok((value(piece, with(|cx| cx.replica.machine().last_seq())), source))
+    let part = tasks::job(Lane::Maintenance, read).await;
+    let (part, _) =
+        part.map_err(|error| ticket.refusal(ErrorCode::ReadError, error.to_string()))?;
+    Ok((value(part, with(|cx| cx.replica.machine().last_seq())), source))
+}
+
+async fn read_keys(ticket: &Slot, mut keys: Box<LiveKeys>) -> Part {
+    loop {
+        let (slice, rest) = tasks::job(Lane::Maintenance, || (keys.next_slice(), keys)).await;
+        let slice =
+            slice.map_err(|error| ticket.refusal(ErrorCode::ReadError, error.to_string()))?;
+        let applied = with(|cx| cx.replica.machine().last_seq());
+        match slice {
+            // An empty reply would end the download.
+            Some(bytes) if bytes.is_empty() => keys = rest,
+            Some(bytes) => return Ok((value(bytes.into(), applied), Some(Source::Keys(rest)))),
+            None => return Ok((value(Bytes::new(), applied), None)),
+        }
+    }
 }
 
 /// Whether everything up to this entry is in sstables, or why it cannot be; `None` until then.
@@ -219,18 +264,29 @@ fn pin(cx: &mut Context) -> Option<SnapshotSource> {
     cx.replica.machine_mut().file_snapshot(members)
 }
 
-fn head_of(cx: &Context, source: &SnapshotSource) -> Option<RegionHead> {
-    let meta = &source.meta;
+/// The last entry of a source, and its head.
+fn head_of(cx: &Context, source: &Source) -> Option<(LogIndex, RegionHead)> {
+    let (description, members): (Vec<u8>, &(LogIndex, Membership)) = match source {
+        Source::Tables(source) => (source.meta.body.to_vec(), &source.meta.membership),
+        Source::Keys(keys) => {
+            let body = keys.description();
+            let members = cx.replica.rows().members_at(body.applied_index);
+            (body.encode(), members.filter(|(_, all)| !all.is_empty())?)
+        }
+    };
+
+    let body = SnapshotBody::decode(&description).ok()?;
     let regions = cx.replica.rows().regions();
-    Some(RegionHead {
+    let head = RegionHead {
         region: regions.id().unwrap_or(RegionId::FIRST),
         range: regions.range().clone(),
         cluster_id: cx.replica.identity().cluster_id.clone(),
-        last_seq: SnapshotBody::decode(&meta.body).ok()?.last_seq,
-        bytes: meta.bytes,
-        members: meta.membership.clone(),
-        description: meta.body.to_vec(),
-    })
+        last_seq: body.last_seq,
+        bytes: body.stream_bytes(),
+        members: members.clone(),
+        description,
+    };
+    Some((body.applied_index, head))
 }
 
 impl Feature for Backups {

@@ -33,6 +33,7 @@ use state_record::StateRecord;
 use tokens::MixedTokens;
 use transfers::Transfers;
 
+pub mod archive;
 pub mod backup;
 pub mod claims;
 mod commands;
@@ -72,6 +73,7 @@ features! {
         record: StateRecord,
         pub maintenance: Maintenance,
         pub backups: Backups,
+        pub archive: archive::ArchiveReads,
         pub queries: queries::Queries,
         splits: Splits,
         hosting: Hosting,

@@ -1,5 +1,4 @@
-//! Restores that build new sstables: the [`import`] of another database, and the [`rewind`] of a
-//! backup to an earlier sequence number.
+//! [`import`]: builds new sstables from the keys of another database.
 //!
 //! ```text
 //!  the source's keys ─▶ BulkLoad ─▶ each key with a lease gets its attachment ─▶ rows ─▶ merge
@@ -10,25 +9,22 @@
 
 use super::new_cluster::only;
 use super::restore_plan::{RestoreError, RestoreOptions, RestorePlan};
+use super::rewind::check_in_history;
 use super::target::Target;
 use beachdb_base::access::{AccessChange, AccessEntry};
-use beachdb_base::batch::RESERVED_KEY_PREFIX;
-use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_SESSIONS};
-use beachdb_base::timeline::{Choice, Moment};
+use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS};
 use beachdb_base::{InternalOp, KeyVersion, LeaseId, LogIndex, Membership, SequenceNumber, Term};
-use beachdb_engine::manifest::State;
-use beachdb_engine::{BulkLoad, Engine, EngineOptions, ScanOptions};
+use beachdb_engine::{BulkLoad, EngineOptions};
 use beachdb_env::Env;
-use beachdb_store::apply::{Replicated, first_members_row, first_rows};
+use beachdb_store::apply::{first_members_row, first_rows};
 use beachdb_store::features::{
     FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
     FEATURE_TXNS,
 };
-use beachdb_store::lease::{LEASE_ROWS, Leases};
+use beachdb_store::lease::Leases;
 use beachdb_store::user::{Users, features_of};
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// The TTL of a lease that no longer exists, but that a restored key still has.
@@ -97,7 +93,7 @@ pub fn import(
         let mut load =
             BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(target.engine_dir()));
         let ImportedState { last_seq, floor, leases: granted, access } = fill(&mut load)?;
-        options.at.map_or(Ok(()), |at| check_in_history(&plan.from, at, floor..=last_seq))?;
+        options.at.map_or(Ok(()), |at| check_in_history(at, floor..=last_seq)).map_err(refuse)?;
 
         let (index, features, mut rows) = user_rows(&access).map_err(refuse)?;
         let leases = grant_all(&granted).map_err(refuse)?;
@@ -125,66 +121,6 @@ pub fn import_members(
     add_rows(load, [first_members_row(members)], last_seq)
 }
 
-/// Writes sstables to `dir` that have the keys of the engine in `source` at `moment`, and its last
-/// rows. `from` names the source in errors, and `choice` gets the revision of the keys.
-pub(super) fn rewind(
-    env: &Env,
-    from: &Path,
-    source: &Path,
-    dir: PathBuf,
-    moment: Moment,
-    choice: &mut Option<Choice>,
-) -> Result<State, RestoreError> {
-    let engine = Engine::open_read_only(env, EngineOptions::new(source))?;
-    let replicated = Replicated::of_engine(MAX_SESSIONS, &engine)
-        .map_err(|error| RestoreError::of_source(from, error))?;
-    let last = engine.last_seq();
-    let floor = replicated.floor().unwrap_or(last).max(replicated.history_from());
-    let oldest = floor.max(engine.oldest_readable_seq()).min(last);
-    let chosen = replicated.timeline().view(moment.viewed_seq(), oldest, None).choose(moment);
-    let at = choice.insert(chosen.map_err(|why| RestoreError::of_source(from, why))?).seq;
-    check_in_history(from, at, oldest..=last)?;
-
-    let mut load = BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(dir));
-    let mut resume = Some(Vec::new());
-    while let Some(start) = resume {
-        let slice =
-            engine.scan(&ScanOptions { start, seq: Some(at), ..ScanOptions::default() })?.run()?;
-        for entry in slice.entries.iter().filter(|it| !it.key.starts_with(RESERVED_KEY_PREFIX)) {
-            let (version, created, lease) = (entry.version, entry.created, entry.lease);
-            let version = KeyVersion { version, created, modified: entry.seq, lease };
-            match entry.is_of_txn || version.is_plain() {
-                true => load.put_versioned(&entry.key, version, 0, &entry.value)?,
-                false => load.put(&entry.key, entry.seq, &entry.value)?,
-            }
-        }
-        resume = slice.resume;
-    }
-    add_leases(&mut load, from, replicated.leases().without_attachments(), last)?;
-    let lease_rows = [RESERVED_KEY_PREFIX, &[LEASE_ROWS]].concat();
-    for row in engine.each_internal_row() {
-        let (key, value) = row?;
-        if !key.starts_with(&lease_rows) {
-            load.put(&key, last, &value)?;
-        }
-    }
-    Ok(load.finish(engine.applied(), last, last)?)
-}
-
-fn check_in_history(
-    from: &Path,
-    at: SequenceNumber,
-    history: RangeInclusive<SequenceNumber>,
-) -> Result<(), RestoreError> {
-    if history.contains(&at) {
-        return Ok(());
-    }
-    let (first, last) = history.into_inner();
-    let why =
-        format!("--at {at} is outside its history, which has the revisions {first} to {last}");
-    Err(RestoreError::of_source(from, why))
-}
-
 fn grant_all(granted: &[(LeaseId, u64)]) -> Result<Leases, String> {
     let mut leases = Leases::default();
     for &(id, ttl_ms) in granted {
@@ -199,7 +135,7 @@ fn grant(leases: &mut Leases, id: LeaseId, ttl_ms: u64) -> Result<(), String> {
 }
 
 /// Adds the rows of the leases, and an attachment for each key that has a lease.
-fn add_leases(
+pub(super) fn add_leases(
     load: &mut BulkLoad,
     from: &Path,
     mut leases: Leases,

@@ -13,13 +13,15 @@
 //! | A first start | [`open`] | `beginning` | None. The log gets only its members |
 //! | A checkpoint | [`restore`] | `restoring` | Are linked or copied |
 //! | A backup | [`backup`] | `restoring` | Are unpacked |
-//! | Another database, or a rewind | [`import`] | `restoring` | Are built |
+//! | An archive | [`archive`] | `restoring` | Are unpacked, and then take the archived entries |
+//! | Another database, or a rewind | [`import`], [`rewind`] | `restoring` | Are built |
 //! | A recovery | [`recover`] | `recovering` | Stay |
 //! | A rejoin | [`rejoin`] | `moving` | Move aside with the log. A first start follows |
 //! | A split | [`region_dirs`](crate::replica::disk::region_dirs) | `splitting` | Are linked |
 //!
 //! All restores share [`target`]. A [`seed`] is a finished directory that waits inside another one.
 
+pub mod archive;
 pub mod backup;
 pub mod import;
 pub mod jump;
@@ -31,6 +33,7 @@ pub mod rejoin;
 mod renumber;
 pub mod restore;
 pub mod restore_plan;
+mod rewind;
 pub mod seed;
 pub mod target;
 pub mod verify;

@@ -203,8 +203,10 @@ pub struct RecoveryPlan {
     pub last: (LogIndex, Term),
     /// The highest term that it has seen.
     pub highest: Term,
-    /// The last entry in the engine's sstables. The log is committed at least up to here.
+    /// The last entry in the engine's sstables.
     pub applied: (LogIndex, Term),
+    /// The last entry that the node knew to be committed.
+    pub committed: LogIndex,
     /// The only member that there will be.
     pub member: Member,
     /// The keys from this one on are deleted, because another region has them.
@@ -343,6 +345,7 @@ impl Recovery {
             last,
             highest,
             applied,
+            committed,
             member,
             range_end: settings.range_end.clone(),
         };

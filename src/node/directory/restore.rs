@@ -12,9 +12,9 @@
 //!
 //! The output is in `server::restore`.
 
-use super::import::rewind;
 use super::restore_plan::DB_LOG_DIR;
 use super::restore_plan::{RestoreError, RestoreOptions, RestorePlan};
+use super::rewind::rewind;
 use super::target::{Target, check_limits};
 use beachdb_base::LogIndex;
 use beachdb_base::region::Region;

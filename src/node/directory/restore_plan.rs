@@ -154,6 +154,19 @@ impl RestoreOptions {
     }
 }
 
+/// The keys to read from a backup or an archive.
+#[derive(Clone, Copy, Debug)]
+pub struct Export<'a> {
+    /// The source, for messages.
+    pub from: &'a Path,
+    /// An empty directory for a copy of the data. The caller removes it.
+    pub scratch: &'a Path,
+    /// Only the keys that begin with this.
+    pub prefix: &'a [u8],
+    /// With `None`, the keys are the newest ones.
+    pub moment: Option<Moment>,
+}
+
 /// What the new cluster is to be.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestorePlan {

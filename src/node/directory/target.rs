@@ -28,7 +28,7 @@ use crate::replica::disk::first_entries::{FirstEntries, Prefix};
 use crate::replica::disk::region_dirs::{REGIONS_DIR, remove_parts};
 use beachdb_base::limits::{DEFAULT_SEGMENT_BYTES, RECOVERED_TERM_STEP};
 use beachdb_base::region::Region;
-use beachdb_base::{LogIndex, Member, Membership, Term};
+use beachdb_base::{LogIndex, Member, Membership, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{self, CheckpointError, ENGINE_DIR};
 use beachdb_engine::manifest::State;
 use beachdb_env::{Disk, Env, IoResult, LockGuard};
@@ -104,14 +104,25 @@ impl<'a> Target<'a> {
         members: (LogIndex, Membership),
         options: &RestoreOptions,
     ) -> Result<Region, RestoreError> {
+        checkpoint::write_manifest(&self.env.disk, &self.engine_dir(), state)
+            .map_err(CheckpointError::from)?;
+        self.begin_log(state.applied, state.last_seq, members, options)
+    }
+
+    /// Steps 3 and 4, after the engine is complete and durable up to the entry `applied`.
+    pub fn begin_log(
+        &self,
+        applied: (LogIndex, Term),
+        last_seq: SequenceNumber,
+        members: (LogIndex, Membership),
+        options: &RestoreOptions,
+    ) -> Result<Region, RestoreError> {
         let (env, plan) = (self.env, self.plan);
-        let (index, term) = state.applied;
-        check_limits(&plan.from, state.applied)?;
+        let (index, term) = applied;
+        check_limits(&plan.from, applied)?;
 
         remove_tree(&*env.disk, &self.scratch_dir())?;
-        checkpoint::write_manifest(&env.disk, &self.engine_dir(), state)
-            .map_err(CheckpointError::from)?;
-        let end = DataEnd::of_engine(env, &plan.data_dir).unwrap_or(DataEnd::at(state.last_seq));
+        let end = DataEnd::of_engine(env, &plan.data_dir).unwrap_or(DataEnd::at(last_seq));
         let history = end.history(env, plan.cluster, options.bump_revision, options.revision_jump);
         if !options.keeps_revision
             && let Err(why) = end.check(history)
@@ -126,7 +137,7 @@ impl<'a> Target<'a> {
         payloads.extend(plan.range_end.clone().map(shrink));
         payloads.extend(options.planned_voters.iter().map(|(node, at)| initial_voter(*node, at)));
         let entries = FirstEntries {
-            after: Prefix::Tables { applied: state.applied, members },
+            after: Prefix::Tables { applied, members },
             cluster: plan.cluster,
             at: (index.next(), term),
             payloads,

@@ -76,6 +76,7 @@ impl Node {
                 return Err(cx.refuse_stopping(ticket.opcode));
             }
             Operation::Backup(read) => return cluster.backups.admit(cx, ticket, read),
+            Operation::Archive(read) => return cluster.archive.admit(cx, ticket, *read),
             Operation::Query(query) => return cluster.query(cx, requests, ticket, *query),
             Operation::Change(change) => {
                 return crate::cluster::admit_change(cx, requests, ticket, *change);

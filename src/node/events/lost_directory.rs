@@ -81,7 +81,7 @@ pub(super) fn needs_directory(command: &Command<'_>, confirms_reads_alone: bool)
     use Operation::{Admin, Backup, Change, Get, Lease, MultiGet, Register, Scan, Watch, Write};
     match command.operation {
         Write { .. } | Register | Admin(_) | Change(_) | Lease(_) | Watch(_) => true,
-        Operation::Query(_) => true,
+        Operation::Query(_) | Operation::Archive(_) => true,
         Operation::Txn(ref command) => command.txn.outline.has_changes(),
         Get { .. } | MultiGet(_) | Scan(_) | Backup(_) => {
             !command.is_stale && !confirms_reads_alone

@@ -141,6 +141,8 @@ pub(super) fn status(node: &Node, now: Nanos) -> Status {
         replicas: cluster.comparison.status(replica),
         space: Some(replica.used_space()),
         etcd_flags: replica.config().has_etcd_flags,
+        archive: replica.archive_status(now),
+        standby: replica.config().is_standby,
     }
 }
 

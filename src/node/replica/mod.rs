@@ -23,6 +23,8 @@ use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, NodeConfig, PeerFacts, Tally};
 use apply::lease_clock::Urgency;
 use apply::{Applied, Applier, ReplayLack, has_too_many_range_deletes};
+use archivers::Archivers;
+use beachdb_base::archive::Report;
 use beachdb_base::batch::{BatchRef, FLAG_RANGE_DELETES, WriteBatch, with_tombstones};
 use beachdb_base::lease::Renewals;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
@@ -35,8 +37,8 @@ use beachdb_base::{
 use beachdb_engine::{JobOutcome, Pressure};
 use beachdb_env::JobId;
 use beachdb_env::{Completion, Env};
-use beachdb_proto::documents::HistoryCut;
 use beachdb_proto::documents::ReplayStatus;
+use beachdb_proto::documents::{ArchiveStatus, HistoryCut};
 use beachdb_raft::message::{Append, Body};
 use beachdb_raft::{
     Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, ProposeError, Raft, Role,
@@ -65,6 +67,7 @@ use step::{Consequences, Step};
 use time_marks::TimeMarks;
 
 pub mod apply;
+mod archivers;
 mod core;
 pub mod disk;
 
@@ -150,6 +153,7 @@ pub(crate) struct Replica {
     pub sender: Sender,
     receiver: Receiver,
     retention: LogRetention,
+    archivers: Archivers,
     pub space: Space,
     pub neighbors: Neighbors,
 }
@@ -207,6 +211,7 @@ impl Replica {
             sender: Sender::new(core.config.snapshot_rate),
             receiver: Receiver::default(),
             retention: LogRetention::default(),
+            archivers: Archivers::new(&core),
             space: Space::new(core.config.reserve_bytes, data_dir),
             neighbors: Neighbors::default(),
             core,
@@ -389,6 +394,7 @@ impl Replica {
             receiver,
             retention,
             space,
+            archivers: _,
             io: _,
             peers: _,
             new_rules: _,
@@ -428,7 +434,9 @@ impl Replica {
         self.sender.tick(&mut self.core, &mut step);
         // Transfers come first, because one that has failed no longer holds the log.
         self.retention.follow_progress(&self.core, now);
+        self.archivers.tick(&self.core, now);
         if self.retention.expire(now)
+            || self.retention.reviews_archive(now)
             || self.retention.keeps_log_for_nobody(&self.core)
             || self.retention.is_purging(&self.core)
         {
@@ -484,7 +492,8 @@ impl Replica {
     }
 
     fn release_log(&mut self, step: &mut Step<'_>) {
-        self.retention.release(&mut self.core, step, &self.space, &self.sender);
+        let archived = self.archivers.needed_after(&self.core, step.now);
+        self.retention.release(&mut self.core, step, &self.space, &self.sender, archived);
     }
 
     /// Takes the completion of a job of the log or of the engine.
@@ -686,6 +695,8 @@ impl Replica {
         self.core.config.idle_timeout_ms = tuning.idle_timeout_ms;
         self.core.config.snapshot_rate = tuning.snapshot_rate;
         self.core.config.history_ns = tuning.history_ns;
+        self.core.config.expects_archive = tuning.expects_archive;
+        self.core.config.is_standby = tuning.is_standby;
         self.core.config.change_buffer_bytes = tuning.change_buffer_bytes;
         self.apply.recent_changes.set_max_bytes(tuning.change_buffer_bytes);
         self.core.config.request_memory = tuning.request_memory;
@@ -718,6 +729,10 @@ impl Replica {
     /// that they depend on.
     pub fn use_log_reserve(&mut self) {
         self.space.use_log_reserve(&mut self.core.log);
+    }
+
+    pub fn archiver_reports(&mut self, now: Nanos, report: Report) {
+        self.archivers.report(&self.core, now, report);
     }
 
     /// A watch waits for the history to begin.
@@ -1151,6 +1166,11 @@ impl Replica {
     /// See [`History::last_cut`](apply::history::History::last_cut).
     pub fn history_cut(&self, now: Nanos) -> Option<HistoryCut> {
         self.apply.history.last_cut(&self.core, now)
+    }
+
+    /// See [`Archivers::status`].
+    pub fn archive_status(&self, now: Nanos) -> Option<ArchiveStatus> {
+        self.archivers.status(&self.core, now)
     }
 
     /// The estimated bytes of this replica's data, by kind.

@@ -33,9 +33,8 @@ pub(crate) fn refuses(replica: &Replica, command: &Command<'_>) -> bool {
     let Some(state) = replica.lifecycle().barrier() else { return false };
     match command.operation {
         Operation::Admin(AdminRequest::Region(RegionRequest::Drop(_))) => false,
-        Operation::Admin(AdminRequest::Region(_)) | Operation::Lease(_) | Operation::Backup(_) => {
-            true
-        }
+        Operation::Admin(AdminRequest::Region(_)) | Operation::Lease(_) => true,
+        Operation::Backup(_) | Operation::Archive(_) => true,
         Operation::Get { .. } if !command.is_stale => true,
         _ => state.is_out_of_service(),
     }

@@ -1,8 +1,10 @@
 //! Restores from a backup file and from another database, with a crash or a failure at every step.
 
 use super::*;
-use beachdb_base::KeyVersion;
-use beachdb_base::backup::{BackupRead, BackupWriter, RegionHead};
+use beachdb_archive::FileReader;
+use beachdb_archive::backup::{BackupWriter, Origin};
+use beachdb_base::backup::{BackupRead, RegionHead};
+use beachdb_base::{ClusterUid, KeyVersion};
 use beachdb_env::Env;
 
 const FILE: &str = "/monday.backup";
@@ -32,12 +34,12 @@ fn backed_up() -> (SimDisk, SequenceNumber) {
 /// Downloads a backup that has begun, stops the node, and stores the backup on its disk.
 fn download(mut host: Host, head: &RegionHead) {
     let mut writer = BackupWriter::new(Vec::new()).unwrap();
-    writer.begin_region(head.clone()).unwrap();
-    while let Some(offset) = writer.next_piece() {
-        writer.add_piece(&read(&mut host, BackupRead::Piece(offset)).unwrap()).unwrap();
+    writer.begin_region(head, Origin { uid: ClusterUid(1), unix_ms: 0 }, head.bytes > 0).unwrap();
+    while let Some(next) = writer.next_read() {
+        writer.add(&read(&mut host, next).unwrap()).unwrap();
     }
-    let (_, why) = read(&mut host, BackupRead::Piece(0)).unwrap_err();
-    assert!(why.contains("interrupted"), "the last piece ends the pin: {why}");
+    let (_, why) = read(&mut host, BackupRead::Part(0)).unwrap_err();
+    assert!(why.contains("interrupted"), "the last part ends the pin: {why}");
     host.stop();
     let disk = &host.disk;
     disk.set_capacity(None);
@@ -49,24 +51,26 @@ fn download(mut host: Host, head: &RegionHead) {
 /// Guarantee: F2
 #[test]
 fn backup_needs_no_disk_space() {
-    let disk = used();
-    let mut host = running(&disk);
-    put(&mut host, "last");
-    put(&mut host, "after");
-    disk.set_capacity(Some(disk.used_bytes()));
-    // This leaves a frozen memtable, so the second backup has two.
-    read(&mut host, BackupRead::Begin).unwrap();
-    let mut delete = beachdb_base::batch::WriteBatch::new();
-    delete.delete_range(b"a", b"b").unwrap();
-    assert!(matches!(ask(&mut host, write_request(&delete)), Response::Written { .. }));
+    for begin in [BackupRead::Begin, BackupRead::BeginKeys] {
+        let disk = used();
+        let mut host = running(&disk);
+        put(&mut host, "last");
+        put(&mut host, "after");
+        disk.set_capacity(Some(disk.used_bytes()));
+        // This leaves a frozen memtable, so the second backup has two.
+        read(&mut host, begin).unwrap();
+        let mut delete = beachdb_base::batch::WriteBatch::new();
+        delete.delete_range(b"a", b"b").unwrap();
+        assert!(matches!(ask(&mut host, write_request(&delete)), Response::Written { .. }));
 
-    let head = RegionHead::decode(&read(&mut host, BackupRead::Begin).unwrap()).unwrap();
-    let engine = host.driver().node.engine();
-    assert!(engine.snapshot_bytes() < head.bytes, "the flushes have failed");
-    assert_eq!(head.last_seq, engine.last_seq());
-    download(host, &head);
-    from_backup(&env_of(&disk), &plan(7), None).unwrap();
-    check_restored(&disk, 7, "from a full disk");
+        let head = RegionHead::decode(&read(&mut host, begin).unwrap()).unwrap();
+        let engine = host.driver().node.engine();
+        assert!(engine.flushed_applied() < engine.applied(), "the flushes have failed");
+        assert_eq!(head.last_seq, engine.last_seq());
+        download(host, &head);
+        from_backup(&env_of(&disk), &plan(7), None).unwrap();
+        check_restored(&disk, 7, "from a full disk");
+    }
 }
 
 #[test]
@@ -74,14 +78,14 @@ fn backup_passes_a_hung_checkpoint() {
     let mut host = running(&used());
     host.jobs.hold(Lane::Checkpoint, true);
     read(&mut host, BackupRead::Begin).unwrap();
-    read(&mut host, BackupRead::Piece(0)).unwrap();
+    read(&mut host, BackupRead::Part(0)).unwrap();
 }
 
 fn from_backup(env: &Env, plan: &RestorePlan, at: Option<SequenceNumber>) -> Result<(), String> {
     let file = env.disk.open(Path::new(FILE), OpenMode::Read).map_err(|e| e.to_string())?;
     let options = RestoreOptions { at, ..RestoreOptions::default() };
     let random = &mut beachdb_env::sim::SimRandom::new(1);
-    BackupFile::open(file)?
+    BackupFile::open(FileReader::buffered(file))?
         .restore(env, plan, &options, random, &mut None)
         .map_err(|e| e.to_string())
 }

@@ -200,6 +200,8 @@ impl Driver {
             request_memory: config.request_memory,
             reserve_bytes: config.reserve_bytes,
             change_buffer_bytes: config.change_buffer_bytes,
+            expects_archive: config.expects_archive,
+            is_standby: config.is_standby,
         };
         self.node.tune(self.clock.now(), tuning);
     }

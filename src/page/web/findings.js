@@ -19,12 +19,13 @@ export function verdict({ findings, nodes }) {
 }
 
 /** @param {import("./frame.js").Frame} frame */
-export function findingsPanel({ findings, via }) {
+export function findingsPanel({ archive, findings, via }) {
   if (via === null && findings.length === 0) return null;
   const items = findings.map(({ level, what, seen, todo }) =>
     h("li", {},
       h("span.level", { "data-level": level, ...explanation(LEVELS[level]) }, LEVELS[level] ?? level),
       h("div", {}, h("strong", {}, capital(what)), h("p.quiet", {}, capital(seen)), h("p", {}, capital(todo)))));
   const aside = via !== null && h("span.quiet", {}, "The rules of beachctl doctor");
-  return panel("findings", "Findings", aside, items.length > 0 ? h("ul", {}, items) : h("p.quiet", {}, "Nothing to do."));
+  const list = items.length > 0 ? h("ul", {}, items) : h("p.quiet", {}, "Nothing to do.");
+  return panel("findings", "Findings", aside, list, archive !== undefined && h("p.quiet", {}, `The archive is ${archive}.`));
 }

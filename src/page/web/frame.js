@@ -7,6 +7,7 @@
  * @property {string} cluster
  * @property {NodeState[]} nodes
  * @property {Finding[]} findings
+ * @property {string} [archive]
  * @property {ClusterEvent[]} events
  * @property {Messages[]} messages
  * @property {{id: number, leader: string, voters: string[], is_own: boolean}[]} regions

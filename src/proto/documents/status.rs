@@ -68,6 +68,27 @@ pub struct Status {
     pub space: Option<beachdb_base::usage::Space>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub etcd_flags: bool,
+    /// Absent unless an archive is expected, or an archiver has reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveStatus>,
+    /// Whether the node is meant to stay a learner.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
+}
+
+/// How much a restore from the archive would lose now, as far as one node knows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ArchiveStatus {
+    pub expected: bool,
+    pub late: bool,
+    /// The last archived entry; `None` if no archiver has reported a complete base.
+    pub index: Option<u64>,
+    pub lag_entries: Option<u64>,
+    /// `None` if no report since the node's start has shown it.
+    pub lag_ms: Option<u64>,
+    /// The time since the last report; `None` if there was none since the node's start.
+    pub silent_ms: Option<u64>,
 }
 
 /// A node of another cluster that clients may take for this one.
@@ -119,6 +140,13 @@ impl Status {
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.role.as_deref() == Some("leader")
+    }
+
+    /// Whether the node is marked as a standby, and has not become a voter since.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        let own = self.node.and_then(|node| self.member(node));
+        self.standby && !own.is_some_and(MemberStatus::is_voter)
     }
 
     /// The number of committed entries that the node has not applied.

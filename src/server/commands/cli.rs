@@ -2,6 +2,7 @@
 
 pub(crate) mod help;
 
+use super::export::ExportArgs;
 use super::health::HealthArgs;
 use super::recover::{self, RecoverArgs};
 use super::rejoin::RejoinArgs;
@@ -56,11 +57,13 @@ pub struct DemoArgs {
 /// What `beachd` does besides running, or first.
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
-    /// Create a new cluster from a backup, a snapshot of etcd, or a checkpoint
+    /// Create a new cluster from a backup, an archive, a snapshot of etcd, or a checkpoint
     Restore(RestoreArgs),
-    /// Check every block of a backup, a checkpoint, or a data directory that is not in use;
-    /// changes nothing
+    /// Check every block of a backup, an archive, a checkpoint, or a data directory that is not in
+    /// use; changes nothing
     Verify(VerifyArgs),
+    /// Print the keys of a prefix in a backup or an archive, for beachctl import
+    Export(ExportArgs),
     /// Move the damaged data of this node aside, so that the node can return to its cluster as a
     /// new member
     Rejoin(RejoinArgs),

@@ -2,6 +2,7 @@
 
 pub mod cli;
 pub(crate) mod etcd_import;
+pub mod export;
 pub(crate) mod forced_start;
 pub mod health;
 pub mod next_steps;

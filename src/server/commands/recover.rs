@@ -152,16 +152,16 @@ fn explain(dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<(
     }
     let first = plan.first;
     let (last, term) = plan.last;
-    let applied = plan.applied.0;
-    let above = last.0.saturating_sub(applied.0);
+    let committed = plan.committed;
+    let above = last.0.saturating_sub(committed.0);
     writeln!(
         out,
         "  log        entries {first} to {last}; the last entry has term {term}; highest term seen: {}
-  committed  at least up to entry {applied}; the {above} later entries may or may not be committed
+  committed  at least up to entry {committed}; the {above} later entries may or may not be committed
 
 RISKS FOR YOUR DATA
 - Acknowledged writes can be lost: those that the other members acknowledged and this node never received.
-- The {above} entries after {applied} become committed, even if they were never acknowledged to a client.
+- The {above} entries after {committed} become committed, even if they were never acknowledged to a client.
 - Choose the survivor whose last entry has the highest term; if several have that term, the one with the highest index.
 - The other members must never be started on their old data again: together they could continue the old cluster, with
   different data. Wipe each one, or run beachd rejoin on it. The new cluster refuses them with WRONG_CLUSTER, even if it has

@@ -5,6 +5,7 @@
 //!
 //! Results go to stdout, errors to stderr. Exit codes: 0 done, 1 failed or damaged, 2 wrong usage.
 
+pub(crate) mod archives;
 pub(crate) mod files;
 
 use crate::commands::next_steps::Host;
@@ -12,6 +13,7 @@ use crate::config::files::is_file;
 use crate::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID, REVISION_JUMP};
 use crate::config::start_plan::{Directory, StartPlan};
 use crate::config::{Advertised, Config, Formation, Values};
+use beachdb_archive::chain;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
 use beachdb_base::new_history::NewHistory;
@@ -59,20 +61,22 @@ use std::path::{Path, PathBuf};
 Examples:
   beachd restore --from monday.backup --data-dir restored              a file of beachctl backup, or of etcdctl snapshot save
   beachd restore --from monday.backup --data-dir restored --at 4711    the keys as they were at revision 4711
+  beachd restore --from archive --data-dir restored --at '10m ago'     a directory of beachctl backup --follow
   beachctl checkpoint /backup/monday                                   create a checkpoint; then restore it on the same machine:
   beachd restore --from /backup/monday --cluster-id beach-2 --data-dir /var/lib/beach-2 \\
          --listen 127.0.0.1:7500 --peer-listen 127.0.0.1:7501 --http 127.0.0.1:7502
   beachctl --endpoints 127.0.0.1:7500 member add 2=127.0.0.1:7601      add a second member
 
-The command first checks all of its source. By default, the revision then jumps, so that clients read their keys again.
-During this time, the ports are open, but the node does not reply to any request, not even to /healthz.
+The command checks all of its source, and leaves nothing after an error. By default, the revision jumps, so that clients read their keys again.
+During the restore, the ports are open, but the node does not reply to any request, not even to /healthz.
 After the restore, the node runs like beachd with the same settings. To start it again later, omit `restore` and --from.
 If the command is interrupted, run it again. If it reports that the directory is not empty, the restore is complete.
 Under systemd or in a container, run the command once with --no-start, and then start beachd.
 Exit codes: 0 stopped by SIGTERM or SIGINT (with --no-start: done), 1 failed, 2 usage error."
 )]
 pub struct RestoreArgs {
-    /// Backup file, snapshot of etcd, or checkpoint to restore; it is not changed
+    /// Backup file, archive, snapshot of etcd, or checkpoint to restore; it is not changed. - reads
+    /// a backup from stdin
     #[arg(long, value_name = "PATH", value_parser = path_parser())]
     pub from: PathBuf,
     /// Only create the data directory, print how to start the node, and exit
@@ -90,7 +94,7 @@ pub struct RestoreArgs {
     pub settings: Values,
 }
 
-fn parse_moment(text: &str) -> Result<Moment, String> {
+pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
     Moment::parse(text, os::wall_clock().as_millis() as u64)
 }
 
@@ -119,10 +123,11 @@ pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
 
 /// The arguments of `beachd verify`.
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
-#[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file or snapshot of etcd; or a directory, as with --data-dir"))]
+#[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file, archive, or snapshot of etcd; or a directory, as with --data-dir. - reads a backup from stdin"))]
 #[command(after_help = "\
 Examples:
   beachd verify monday.backup                     a file of beachctl backup, or of etcdctl snapshot save
+  beachd verify /var/lib/beachd-archive           an archive; it prints the revisions and times that can be restored
   beachd verify --data-dir /var/lib/beachd        a data directory that is not in use; for a running node, use beachctl verify
   beachd verify --data-dir /backup/monday         a checkpoint
 
@@ -134,7 +139,7 @@ pub struct VerifyArgs {
     pub data_dir: PathBuf,
 }
 
-/// The restore of a backup, a snapshot of etcd, or a checkpoint.
+/// The restore of a backup, an archive, a snapshot of etcd, or a checkpoint.
 pub(super) struct Restore {
     pub plan: RestorePlan,
     pub options: RestoreOptions,
@@ -144,7 +149,7 @@ pub(super) struct Restore {
 
 /// What a [`Restore`] has read.
 pub(super) enum Source {
-    /// A file, with its description.
+    /// A file or an archive, with its description.
     File(String),
     Checkpoint(Box<Restored>),
 }
@@ -189,12 +194,31 @@ impl Restore {
         reporting: Reporting,
     ) -> Result<Source, RestoreError> {
         let Self { plan, options, choice } = self;
-        let source = if is_file(&*env.disk, &plan.from) {
-            let progress = match reporting {
-                Reporting::Stderr => print_progress,
-                Reporting::Log => log_progress,
-            };
+        let progress = match reporting {
+            Reporting::Stderr => print_progress,
+            Reporting::Log => log_progress,
+        };
+        let folders = chain::folders(&env.disk, &plan.from);
+        let is_file = is_file(&*env.disk, &plan.from);
+        if plan.range_end.is_some() && (is_file || !folders.is_empty()) {
+            let why = "--range-end is only for the checkpoint of one region";
+            return Err(RestoreError::of_source(&plan.from, why));
+        }
+
+        let source = if is_file {
             Source::File(files::restore(env, plan, options, random, progress, choice)?)
+        } else if !folders.is_empty() {
+            let (source, warnings) =
+                archives::restore(env, folders, plan, options, progress, choice)?;
+            for warning in warnings {
+                match reporting {
+                    Reporting::Stderr => print_progress(&format!("warning: {warning}")),
+                    Reporting::Log => {
+                        log::warn!("restore: the archive is incomplete cause={warning:?}")
+                    }
+                }
+            }
+            Source::File(source)
         } else {
             if matches!(reporting, Reporting::Log) {
                 log::info!("restore: checking every block of the checkpoint from={:?}", plan.from);
@@ -321,7 +345,7 @@ pub(super) fn log_progress(text: &str) {
 }
 
 /// A closed stderr is no reason to stop.
-fn print_progress(text: &str) {
+pub(super) fn print_progress(text: &str) {
     drop(writeln!(io::stderr(), "beachd: {text}"));
 }
 
@@ -422,6 +446,10 @@ pub fn verify(args: &VerifyArgs, env: &Env, out: &mut dyn Write) -> Result<(), B
         let damaged = |why| format!("{}: {why}", dir.display());
         let what = files::verify(env, dir, print_progress).map_err(damaged)?;
         return Ok(writeln!(out, "{} is {what}, no damage", dir.display())?);
+    }
+    let folders = chain::folders(&env.disk, dir);
+    if !folders.is_empty() {
+        return archives::verify(env, folders, out);
     }
     let (kind, report) = node::verify_dir(env, dir)?;
     if report.damaged > 0 {

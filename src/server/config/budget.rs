@@ -38,6 +38,8 @@ impl<'a> Budget<'a> {
             request_memory: self.request_memory(),
             reserve_bytes: self.reserve_bytes(),
             change_buffer_bytes: self.change_buffer_bytes() as usize,
+            expects_archive: self.config.get(&settings::EXPECT_ARCHIVE),
+            is_standby: self.config.get(&settings::STANDBY),
         }
     }
 

@@ -24,9 +24,10 @@ pub(crate) fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigEr
     decode(&bytes, Decoding::UTF_8).map_err(bad)
 }
 
-/// Whether `path` is a file, and not a directory.
+/// Whether `path` is a file or the standard input, and not a directory.
 pub(crate) fn is_file(disk: &dyn Disk, path: &Path) -> bool {
-    disk.list(path).is_err_and(|error| error.kind() == io::ErrorKind::NotADirectory)
+    path == Path::new("-")
+        || disk.list(path).is_err_and(|error| error.kind() == io::ErrorKind::NotADirectory)
 }
 
 /// The absolute form of `path`, without links in the part that exists. `visit` sees each step

@@ -224,10 +224,13 @@ impl Given {
         if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
             config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
             let lacks_name = settings.origin(CLUSTER_ID.setting.name) == Origin::Default;
-            if lacks_name && !is_file(disk, from) {
+            if lacks_name && !is_file(disk, from) && !beachdb_archive::chain::is_archive(disk, from)
+            {
                 let problem = match disk.exists(from) {
                     Ok(false) => "does not exist; correct --from",
-                    _ => "is not a file, and the restore of a checkpoint needs --cluster-id NAME",
+                    _ => {
+                        "is neither a file nor an archive, and the restore of a checkpoint needs --cluster-id NAME"
+                    }
                 };
                 let why = format!("{} {problem}", from.display());
                 errors.push(ConfigError::BadForm(why));

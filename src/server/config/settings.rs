@@ -154,6 +154,12 @@ settings! {
                for programs that keep revisions in 32 bits. It must exceed the number of lost writes",
         manual: "[Number of revisions](backup-and-recovery.md#a-fixed-jump) that a restore or a forced start skips, instead of a jump to the revision clock",
         ..GENERAL }
+    EXPECT_ARCHIVE: bool = { name: "expect-archive", form: Switch, metavar: "EXPECT_ARCHIVE", default: Fixed("false"), is_live: true,
+        help: "Report that the archive is late unless beachctl backup --follow keeps up. Set it on all voters",
+        manual: "Report that the [archive](backup-and-recovery.md#archives) is late unless an archiver keeps up", ..GENERAL }
+    STANDBY: bool = { name: "standby", form: Switch, metavar: "STANDBY", default: Fixed("false"), is_live: true,
+        help: "Mark this learner as the standby of a second site: doctor reports its lag, and does not advise promoting it",
+        manual: "Mark this learner as the [standby](backup-and-recovery.md#a-standby-at-a-second-site) of a second site", ..GENERAL }
     ADVERTISE: String = { name: "advertise", default: Computed("--listen"), help: "Address that clients are redirected to", ..GENERAL }
     ADVERTISE_PEER: String = { name: "advertise-peer", default: Computed("this node's address in --initial-cluster, or --peer-listen"),
         help: "Address that other nodes connect to", ..GENERAL }

@@ -337,6 +337,9 @@ fn open_node(
     node.idle_timeout_ms = tuning.idle_timeout_ms;
     node.cache_bytes = tuning.cache_bytes;
     node.history_ns = tuning.history_ns;
+    node.expects_archive = tuning.expects_archive;
+    node.is_standby = tuning.is_standby;
+    node.archiver_wait_ns = 4 * beachdb_archive::archiver::REPORT_NS;
     node.peer_address.clone_from(&place.advertised.peer);
     node.client_address.clone_from(&place.advertised.client);
     node.bootstrap = place.opening.bootstrap.clone();

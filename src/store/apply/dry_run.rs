@@ -63,7 +63,9 @@ impl DryRun {
         mut on_put: impl FnMut(&[u8], PutKind),
     ) -> Result<(), DryRunError> {
         let batch = BatchRef::parse(&entry.payload).map_err(|e| not_a_batch(entry, &e))?;
-        let judged = self.judge(entry, &batch)?;
+        let (machine, rows) = (&self.machine, &self.rows);
+        let state = EntryState { machine, rows, recent: None, max_tombstones: MAX_TXN_RANGE_KEYS };
+        let judged = judge_blocking(state, entry, &batch)?;
         let outcome =
             self.rows.apply(&mut self.machine, (entry.index, entry.term), batch, &judged)?;
 
@@ -86,22 +88,20 @@ impl DryRun {
         }
         Ok(())
     }
+}
 
-    fn judge(&self, entry: &Entry, batch: &BatchRef<'_>) -> Result<Judged, ReadFault> {
-        let machine = self.machine();
-        let state = EntryState {
-            machine,
-            rows: &self.rows,
-            recent: None,
-            max_tombstones: MAX_TXN_RANGE_KEYS,
-        };
-        let mut judge = Judge::default();
-        loop {
-            // Only a planted bug reads the clock.
-            match judge.judge(state, entry, batch, || 0) {
-                Ok(judged) => return Ok(judged),
-                Err(read) => judge.add_answers(read()?),
-            }
+/// Judges an entry, and does the reads that this needs.
+pub(super) fn judge_blocking(
+    state: EntryState<'_>,
+    entry: &Entry,
+    batch: &BatchRef<'_>,
+) -> Result<Judged, ReadFault> {
+    let mut judge = Judge::default();
+    loop {
+        // Only a planted bug reads the clock.
+        match judge.judge(state, entry, batch, || 0) {
+            Ok(judged) => return Ok(judged),
+            Err(read) => judge.add_answers(read()?),
         }
     }
 }

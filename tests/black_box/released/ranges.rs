@@ -4,7 +4,7 @@
 
 use super::{Contents, Release, assert_same, client, dump, read_manifest};
 use beachdb::engine::snapshot::SnapshotBody;
-use beachdb_base::backup::read_sections;
+use beachdb_archive::backup::BackupReader;
 use std::fs::File;
 use testkit::Daemon;
 
@@ -43,7 +43,7 @@ fn released_snapshots_keep_shared_range_deletes() {
     for (version, long_keys) in [(4, 0), (5, 520)] {
         for sample in samples() {
             let name = format!("snapshot-{version}.backup");
-            let sections = read_sections(File::open(sample.path(&name)).expect("kept"));
+            let sections = BackupReader::check(File::open(sample.path(&name)).expect("kept"));
             let body = SnapshotBody::decode(&sections.expect("valid")[0].head.description);
             assert_eq!(body.expect("valid").version(), version);
 

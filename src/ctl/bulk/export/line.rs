@@ -1,14 +1,11 @@
-//! One key and its value as a line of JSON.
-//!
-//! Bytes that are UTF-8 are the string `key` or `value`, without the escapes that `scan` adds.
-//! Other bytes are `key_base64` or `value_base64`.
+//! Reads a line of an export: one key and its value as JSON.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_proto::text::without_controls;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Every byte of a key and a value as `\u0000`, and the names of the fields.
 pub const MAX_LINE_BYTES: usize = 6 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1024;
@@ -33,18 +30,6 @@ struct Fields {
     value: Option<String>,
     value_base64: Option<String>,
     lease: Option<Value>,
-}
-
-/// The document of one line.
-pub fn encode(key: &[u8], value: &[u8]) -> Value {
-    let mut document = json!({});
-    for (names, bytes) in [(["key", "key_base64"], key), (["value", "value_base64"], value)] {
-        match std::str::from_utf8(bytes) {
-            Ok(text) => document[names[0]] = text.into(),
-            Err(_) => document[names[1]] = STANDARD.encode(bytes).into(),
-        }
-    }
-    document
 }
 
 /// The key and the value of a line, and whether the key had a lease.
@@ -90,7 +75,8 @@ fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text::document::Line;
+    use beachdb_terminal::json::{Line, exported_pair as encode};
+    use serde_json::json;
 
     #[test]
     fn bytes_round_trip() {

@@ -53,7 +53,7 @@ mod unpack;
 pub use body::{SnapshotBody, SnapshotBodyError};
 pub(crate) use install::{Incoming, Staged};
 pub use install::{InstallFault, SnapshotFiles, WriteJob};
-pub use unflushed::UnflushedSnapshot;
+pub use unflushed::{MemoryFile, UnflushedSnapshot};
 pub use unpack::unpack;
 
 use crate::EngineStats;

@@ -65,7 +65,7 @@ impl UnflushedSnapshot {
 
 /// The file of an sstable that exists only in memory.
 #[derive(Debug, Default)]
-struct MemoryFile(Mutex<Vec<u8>>);
+pub struct MemoryFile(Mutex<Vec<u8>>);
 
 impl MemoryFile {
     fn bytes(&self) -> MutexGuard<'_, Vec<u8>> {

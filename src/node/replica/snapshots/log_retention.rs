@@ -1,4 +1,4 @@
-//! [`LogRetention`]: the entries that the log keeps for followers after a flush.
+//! [`LogRetention`]: the entries that the log keeps for followers and archivers after a flush.
 //!
 //! The log is released up to the last flush, except for these entries:
 //! 1. A tail, for followers that lag a little. It is limited in entries and in bytes.
@@ -6,11 +6,15 @@
 //!    is within the tail's entry limit.
 //! 3. The entries after a snapshot that is being sent or has arrived, until its follower has caught
 //!    up.
+//! 4. The entries that an [archiver](crate::replica::archivers) has not stored yet.
 //!
-//! The last two kinds have a byte limit. It rises to the size of a snapshot while as many bytes are
+//! The second and third kinds have a byte limit. It rises to the size of a snapshot while as many bytes are
 //! free. With less, a follower that takes long to receive a large database would need one snapshot
 //! after another. A follower that is too slow even for this limit gets a snapshot, so it never
 //! fills the leader's disk.
+//!
+//! The entries for archivers have the same limit, but take at most a third of the space for puts.
+//! An archiver that needs more gets a gap, and takes a new base.
 //!
 //! While disk space is low and the log has several segments, the tail is kept only for followers
 //! that answer and need it. If that lasts for several seconds, nothing is kept for any follower. A
@@ -18,7 +22,8 @@
 //! a snapshot.
 //!
 //! An operator's compaction of all keys *purges* the log, because old entries contain overwritten
-//! values. A purge removes the tail, but it waits for the entries that followers need.
+//! values. A purge removes the tail, but it waits for the entries that followers and archivers
+//! need.
 //!
 //! The node tries to release the log after every flush. A node that accepts no puts may have
 //! nothing to flush. So it also tries when the lagging followers have caught up, when another node
@@ -42,8 +47,10 @@ use std::collections::BTreeMap;
 const HOLD_TIMEOUTS: u64 = 60;
 /// The tail has at most an eighth of the bytes that force a flush, within these bounds.
 const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 20);
+/// The time between two releases while entries are kept only for an archiver.
+const ARCHIVE_REVIEW_NS: u64 = 1_000_000_000;
 
-/// The log entries that are kept for followers.
+/// The log entries that are kept for followers and archivers.
 #[derive(Debug, Default)]
 pub(crate) struct LogRetention {
     /// For each follower with a new snapshot: the entries above this index, until this time.
@@ -52,6 +59,8 @@ pub(crate) struct LogRetention {
     kept_to: Option<LogIndex>,
     /// The last entry of the latest purge.
     purge_to: LogIndex,
+    /// The time of the last release, if it has kept entries only for an archiver.
+    kept_for_archive: Option<Nanos>,
 }
 
 impl LogRetention {
@@ -130,14 +139,23 @@ impl LogRetention {
             && core.log.first_index() <= self.purge_to.min(core.machine.releasable())
     }
 
-    /// Releases the log as far as the module's rules allow.
+    /// Whether the entries for an archiver should be reconsidered. It may have stored them, or the
+    /// free space may have shrunk.
+    pub fn reviews_archive(&self, now: Nanos) -> bool {
+        self.kept_for_archive.is_some_and(|at| now.since(at) >= ARCHIVE_REVIEW_NS)
+    }
+
+    /// Releases the log as far as the module's rules allow. An archiver needs the entries after
+    /// `archived`.
     pub fn release(
         &mut self,
         core: &mut Core,
         step: &mut Step<'_>,
         space: &Space,
         sender: &Sender,
+        archived: Option<LogIndex>,
     ) {
+        let was_kept_for_archive = self.kept_for_archive.take().is_some();
         let flushed = if beachdb_base::planted!(ReleaseAboveFlushed) {
             core.machine.applied().0
         } else {
@@ -177,9 +195,22 @@ impl LogRetention {
             .chain(sender.lowest_source())
             .chain(self.lowest())
             .min();
-        let held = held.filter(|held| *held < to && self.may_hold_log(core, space));
+        // A log that a stalled archiver has made long must not cost a follower its entries.
+        let most_bytes = core.config.max_held_log_bytes;
+        let is_within = |index, bytes| index >= core.log.index_before_bytes(flushed, bytes);
+        let may_hold = |held| {
+            self.may_hold_log(core, space) || (was_kept_for_archive && is_within(held, most_bytes))
+        };
+        let held = held.filter(|held| *held < to && may_hold(*held));
         self.kept_to = held.map(|_| to);
-        Self::release_through(core, step, held.unwrap_or(to));
+        let to = held.unwrap_or(to);
+
+        // Keep more for an archiver, but never at the expense of writes.
+        let archive_bytes = most_bytes.min(space.space_for_puts(core) / 2);
+        let archived =
+            archived.filter(|it| *it < to && !space.is_short() && is_within(*it, archive_bytes));
+        self.kept_for_archive = archived.map(|_| step.now);
+        Self::release_through(core, step, archived.unwrap_or(to));
     }
 
     /// Whether the kept entries are no longer needed: all followers have them, or have a different

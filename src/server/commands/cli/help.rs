@@ -9,8 +9,9 @@ Usage: beachd [OPTIONS]
 
 Commands:
   demo          Run three nodes with a load, and a page that can disturb them
-  restore       Create a new cluster from a backup or a snapshot of etcd
-  verify        Check every block of a backup or an unused data directory
+  restore       Create a new cluster from a backup, archive, or etcd snapshot
+  verify        Check a backup, an archive, or an unused data directory
+  export        Print the keys of a prefix in a backup or an archive
   rejoin        Move damaged data aside, to return as a new member
   recover       Continue alone after the loss of a majority; can lose writes
   check-config  Report every problem in the settings
@@ -75,7 +76,7 @@ A flag overrides an environment variable (BEACHD_DATA_DIR, ...), and a variable 
 
 SIGHUP reloads the config file. These settings change without a restart: log, max-connections, idle-timeout,
 frame-timeout, keepalive-interval, keepalive-timeout, drain-timeout, snapshot-rate, cache, history, slow-log,
-p99-bound. The log lists the settings that have changed and those that need a restart.
+p99-bound, expect-archive, standby. The log lists the settings that have changed and those that need a restart.
 SIGUSR1 writes the node's last events to a file in the data directory, for beachctl trace show.
 
 Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";

@@ -1,30 +1,54 @@
 //! The restore and the check of a file: a backup of BeachDB, or a snapshot of etcd.
 
 use super::mark_lineage;
+use beachdb_archive::FileReader;
+use beachdb_archive::backup::{MAGIC, Origin, Section};
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::AccessChange;
-use beachdb_base::backup::MAGIC;
-use beachdb_base::timeline::Choice;
+use beachdb_base::timeline::{Choice, show_time};
 use beachdb_engine::BulkLoad;
 use beachdb_env::{Clock, Env, File, IoResult, OpenMode, Random};
 use beachdb_etcd::{SnapshotFile, Source, StoredChange, is_snapshot};
 use beachdb_node::import_members;
 use beachdb_node::{BackupFile, ImportedState, RestoreError, RestoreOptions, RestorePlan};
+use std::io::{Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The time between two lines of progress.
 const PROGRESS_NS: u64 = 2_000_000_000;
+/// These bytes show the format of a file.
+const FIRST_BYTES: usize = 32;
 
-/// A file that reports how much of it was read. A restore reads it twice: first to check it.
+/// Shows the progress of a long command now and then.
+pub(super) struct Progress {
+    clock: Arc<dyn Clock>,
+    next_report: AtomicU64,
+    report: fn(&str),
+}
+
+impl Progress {
+    pub fn new(env: &Env, report: fn(&str)) -> Self {
+        let next_report = AtomicU64::new(env.clock.now().0 + PROGRESS_NS);
+        Self { clock: Arc::clone(&env.clock), next_report, report }
+    }
+
+    pub fn show(&self, text: impl FnOnce() -> String) {
+        let now = self.clock.now().0;
+        if now >= self.next_report.load(Ordering::Relaxed) {
+            self.next_report.store(now + PROGRESS_NS, Ordering::Relaxed);
+            (self.report)(&text());
+        }
+    }
+}
+
+/// A file that reports how much of it was read. A snapshot of etcd is read twice: first to check it.
 struct Reported {
     file: Arc<dyn File>,
     len: u64,
-    clock: Arc<dyn Clock>,
     read: AtomicU64,
-    next_report: AtomicU64,
-    report: fn(&str),
+    progress: Progress,
 }
 
 impl std::fmt::Debug for Reported {
@@ -44,15 +68,13 @@ impl File for Reported {
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> IoResult<usize> {
         let read = self.read.fetch_add(into.len() as u64, Ordering::Relaxed);
-        let now = self.clock.now().0;
-        if now >= self.next_report.load(Ordering::Relaxed) {
-            self.next_report.store(now + PROGRESS_NS, Ordering::Relaxed);
+        self.progress.show(|| {
             let (verb, done) = match read.checked_sub(self.len) {
                 None => ("checked", read),
                 Some(done) => ("read", done.min(self.len)),
             };
-            (self.report)(&format!("{verb} {} of {} MiB", done >> 20, self.len >> 20));
-        }
+            format!("{verb} {} of {} MiB", done >> 20, self.len >> 20)
+        });
         self.file.read_at(offset, into)
     }
 
@@ -79,48 +101,87 @@ impl Source for Reported {
     }
 }
 
+type Backup = BackupFile<Box<dyn Read>>;
+
 /// An open file, by its format.
 enum Opened {
-    Backup(BackupFile),
+    Backup(Box<Backup>),
     Etcd(Reported),
 }
 
+const UNKNOWN_FORMAT: &str = "the file is neither a backup of beachctl nor a snapshot of etcd; if it is \
+                              compressed or encrypted, unpack it first";
+
 fn open(env: &Env, path: &Path, report: fn(&str)) -> Result<Opened, String> {
+    let backup = |input: Box<dyn Read>| Ok(Opened::Backup(BackupFile::open(input)?.into()));
+    if let Some(pipe) = env.disk.open_pipe(path) {
+        let (mut pipe, mut first) = (pipe.map_err(|error| error.to_string())?, Vec::new());
+        pipe.by_ref()
+            .take(FIRST_BYTES as u64)
+            .read_to_end(&mut first)
+            .map_err(|it| it.to_string())?;
+        return match &first[..] {
+            [] => Err("the pipe is empty; check the command that writes to it".into()),
+            it if it.starts_with(MAGIC) => backup(Box::new(Cursor::new(first).chain(pipe))),
+            it if is_snapshot(it) => {
+                Err("a snapshot of etcd cannot come from a pipe; give a file".into())
+            }
+            _ => Err(UNKNOWN_FORMAT.into()),
+        };
+    }
+
     let failed = |error: beachdb_env::IoError| error.source.to_string();
     let file = env.disk.open(path, OpenMode::Read).map_err(failed)?;
-    let mut first = [0; 32];
+    let mut first = [0; FIRST_BYTES];
     let first_len = file.read_at(0, &mut first).map_err(failed)?;
-    let file = Reported {
-        len: file.len().map_err(failed)?,
-        file,
-        clock: Arc::clone(&env.clock),
-        read: AtomicU64::new(0),
-        next_report: AtomicU64::new(env.clock.now().0 + PROGRESS_NS),
-        report,
-    };
+    let (len, progress) = (file.len().map_err(failed)?, Progress::new(env, report));
+    let file = Reported { file, len, read: AtomicU64::new(0), progress };
     match &first[..first_len] {
-        first if first.starts_with(MAGIC) => BackupFile::open(Arc::new(file)).map(Opened::Backup),
-        first if is_snapshot(first) => Ok(Opened::Etcd(file)),
-        _ => Err("the file is neither a backup of beachctl nor a snapshot of etcd; if it is \
-                  compressed, unpack it first"
-            .into()),
+        it if it.starts_with(MAGIC) => backup(Box::new(FileReader::buffered(Arc::new(file)))),
+        it if is_snapshot(it) => Ok(Opened::Etcd(file)),
+        _ => Err(UNKNOWN_FORMAT.into()),
     }
 }
 
-fn describe(backup: &BackupFile) -> String {
-    let first = backup.regions().next().expect("a backup has a region");
-    let regions = match backup.regions().count() {
-        1 => format!("at revision {}", first.last_seq),
+/// Opens a backup of `beachctl`, and refuses all other sources.
+pub(crate) fn open_backup(env: &Env, path: &Path, report: fn(&str)) -> Result<Box<Backup>, String> {
+    match open(env, path, report)? {
+        Opened::Backup(backup) => Ok(backup),
+        Opened::Etcd(_) => {
+            Err("this is a snapshot of etcd; restore it, and use beachctl export".into())
+        }
+    }
+}
+
+/// Describes a backup that was read to its end.
+fn describe(backup: &Backup) -> String {
+    let sections = backup.sections();
+    let Section { head, origin, has_history } = &sections[0];
+    let regions = match sections.len() {
+        1 => format!("at revision {}", head.last_seq),
         count => format!("with {count} regions"),
     };
-    let bytes: u64 = backup.regions().map(|region| region.bytes).sum();
-    format!("a backup of cluster {} {regions}, {bytes} bytes", first.cluster_id)
+    let origin = match origin {
+        Some(Origin { uid, unix_ms }) => format!(", uid {uid}, made at {}", show_time(*unix_ms)),
+        None => String::new(),
+    };
+    let contents = match has_history {
+        true => format!("{} bytes", sections.iter().map(|it| it.head.bytes).sum::<u64>()),
+        false => "without the history".into(),
+    };
+    format!("a backup of cluster {} {regions}{origin}, {contents}", head.cluster_id)
 }
 
 /// Checks a whole file, and describes it.
 pub(super) fn verify(env: &Env, path: &Path, report: fn(&str)) -> Result<String, String> {
     match open(env, path, report)? {
-        Opened::Backup(backup) => Ok(format!("{}, {} tables", describe(&backup), backup.verify()?)),
+        Opened::Backup(mut backup) => {
+            let sstables = backup.verify()?;
+            match backup.sections()[0].has_history {
+                true => Ok(format!("{}, {sstables} tables", describe(&backup))),
+                false => Ok(describe(&backup)),
+            }
+        }
         Opened::Etcd(file) => {
             let state = read_snapshot(&SnapshotFile::open(&file)?, |_| Ok(()))?;
             let ImportedState { floor, last_seq, .. } = state;
@@ -148,12 +209,9 @@ pub(super) fn restore(
 ) -> Result<String, RestoreError> {
     let from = plan.from.clone();
     let refuse = |why: String| RestoreError::of_source(&from, why);
-    if plan.range_end.is_some() {
-        return Err(refuse("--range-end is only for the checkpoint of one region".into()));
-    }
     match open(env, &plan.from, report).map_err(refuse)? {
-        Opened::Backup(backup) => {
-            mark_lineage(plan, &backup.regions().next().expect("a backup has a region").members.1);
+        Opened::Backup(mut backup) => {
+            mark_lineage(plan, &backup.sections()[0].head.members.1);
             backup.restore(env, plan, options, random, choice)?;
             Ok(describe(&backup))
         }

@@ -38,6 +38,7 @@ pub fn node_metrics(out: &mut Scrape, node: &Node, status: &Status, stats: &Stat
         out.histogram(Metric::StageTime, label, counts, node.stages().sum_ns(stage));
     }
     snapshots(out, &status.snapshots);
+    copies(out, status);
 
     let engine = &stats.engine.stats;
     let held = engine.snapshots + engine.file_snapshots;
@@ -85,6 +86,21 @@ fn log(out: &mut Scrape, node: &Node, tally: &Tally) {
     out.set(Metric::LogWritten, tally.log_written_bytes);
     let syncs = node.stages().split(Stage::Sync, &BOUNDS);
     out.histogram(Metric::LogSyncTime, None, syncs, node.stages().sum_ns(Stage::Sync));
+}
+
+/// The archive and the standby. An unknown lag is at least as long as the node has run.
+fn copies(out: &mut Scrape, status: &Status) {
+    let lag = |ms: Option<u64>| seconds(ms.or(status.uptime_ms).unwrap_or_default() * 1_000_000);
+    out.set(Metric::ArchiveExpected, status.archive.is_some_and(|it| it.expected).into());
+    if let Some(archive) = status.archive {
+        out.set_real(Metric::ArchiveLag, lag(archive.lag_ms));
+    }
+    if let Some(entries) = status.archive.and_then(|archive| archive.lag_entries) {
+        out.set(Metric::ArchiveLagEntries, entries);
+    }
+    if status.is_standby() {
+        out.set_real(Metric::StandbyLag, lag(status.age_ms));
+    }
 }
 
 fn requests(out: &mut Scrape, requests: &RequestCounters) {

@@ -121,6 +121,14 @@ table! {
         LogWritten = Counter "beachd_log_written_bytes" [] "Bytes of log records in these groups.";
         LogSyncTime = Histogram "beachd_log_sync_seconds" [] "Time to write and sync a group: how fast the disk is for writes.";
     }
+    "Archive and standby" {
+        ArchiveExpected = Gauge "beachd_archive_expected" [] "Whether this node has the setting expect-archive.";
+        ArchiveLag = Gauge "beachd_archive_lag_seconds" [] "Time since the archive last had every committed entry. It grows while the \
+            archiver is silent, and counts from the node's start until the first report. Only if an archive is expected or known.";
+        ArchiveLagEntries = Gauge "beachd_archive_lag_entries" [] "Committed entries that the archive lacks, after the first report of a base.";
+        StandbyLag = Gauge "beachd_standby_lag_seconds" [] "On a standby: time since it last had everything that the leader had committed. \
+            It counts from the node's start until the first contact.";
+    }
     "LSM tree" {
         MemtableBytes = Gauge "beachd_memtable_bytes" [] "Memory of the memtables, including those that wait for their flush.";
         FrozenMemtables = Gauge "beachd_frozen_memtables" [] "Memtables that wait for their flush.";

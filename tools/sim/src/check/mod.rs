@@ -12,6 +12,7 @@
 //! answers, and times; the total order ([`model`], [`history`]) believes the numbers in the replies
 //! and compares everything at its place. What one of them is blind to, the other sees.
 
+pub mod archiver;
 pub mod caller;
 pub mod changes;
 pub mod confirmed;

@@ -673,6 +673,19 @@ impl Model {
         self.keys.of_lease(lease, seq)
     }
 
+    /// The last state up to `seq` that has no part of a write.
+    pub fn whole_before(&self, seq: SequenceNumber) -> SequenceNumber {
+        let start_of_cut_write = |entry: &Committed| match entry.applied?.0 {
+            EntryOutcome::Written { first_seq, last_seq }
+                if (first_seq..last_seq).contains(&seq) =>
+            {
+                Some(first_seq.prev())
+            }
+            _ => None,
+        };
+        self.log.values().find_map(start_of_cut_write).unwrap_or(seq)
+    }
+
     /// A place in the order that replies may name: not from the future. `false`: so old that
     /// nothing is known.
     pub fn known(&self, seq: SequenceNumber, what: &str) -> Result<bool, Violation> {

@@ -1,6 +1,7 @@
 //! [`Rules`]: passes each step to the [`Judge`] of its Raft group, in every kind of run. Some rules
 //! concern several groups: those of [formation](Formation), of restores, and of regions.
 
+use super::archiver::{ArchiveSite, ArchiverClient, is_archived};
 use super::formation::Formation;
 use super::history::History;
 use super::judge::Judge;
@@ -32,6 +33,8 @@ pub struct Rules {
     pub formation: Formation,
     pub lifecycle: LifecycleRules,
     pub regions: RegionRules,
+    /// The machine of the archiver, if the run has one.
+    pub archive: Option<Rc<ArchiveSite>>,
 }
 
 impl Rules {
@@ -44,6 +47,7 @@ impl Rules {
             formation: Formation::new(setup.nodes),
             lifecycle: LifecycleRules::new(setup.max_sessions),
             regions: RegionRules::default(),
+            archive: is_archived(&setup).then(|| Rc::new(ArchiveSite::new(&setup))),
             setup,
         }
     }
@@ -56,7 +60,7 @@ impl Rules {
     /// The clients of a run with one cluster.
     pub fn clients(&self) -> Box<dyn Clients> {
         let (setup, history) = (&self.setup, || Rc::clone(&self.history));
-        Box::new(vec![
+        let mut clients = vec![
             Box::new(users::Users::new(setup, history())) as Box<dyn Clients>,
             Box::new(holders::Holders::new(setup, history())),
             Box::new(pipelines::Pipelines::new(setup, history())),
@@ -64,7 +68,16 @@ impl Rules {
             Box::new(etcd::EtcdClients::new(setup, history())),
             Box::new(etcd::Tenants::new(setup, history())),
             Box::new(watchers::Watchers::new(setup, history())),
-        ])
+        ];
+        if let Some(site) = &self.archive {
+            clients.push(Box::new(ArchiverClient::new(setup, Rc::clone(site), history())));
+        }
+        Box::new(clients)
+    }
+
+    /// The history of a run with one cluster.
+    pub fn history(&self) -> Rc<RefCell<History>> {
+        Rc::clone(&self.history)
     }
 
     /// The judge of a run with one cluster.

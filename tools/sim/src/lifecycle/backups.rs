@@ -6,7 +6,8 @@ use super::promises::Source;
 use super::site::Site;
 use crate::hooks::{Verdict, Violation};
 use crate::world::{new_disk, repair};
-use beachdb_base::backup::{BackupRead, BackupWriter, RegionHead};
+use beachdb_archive::backup::{BackupWriter, Origin};
+use beachdb_base::backup::{BackupRead, RegionHead};
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_engine::snapshot::SnapshotBody;
 use beachdb_env::Random;
@@ -93,15 +94,19 @@ fn checkpoint(site: &mut Site, console: &mut Console, slot: usize, dir: &str) ->
 
 fn download(site: &mut Site, console: &mut Console, path: &str) -> Verdict<Made> {
     let damaged = |what: String| Violation::new("backups-can-be-restored", what);
-    let Some(head) = read(site, console, BackupRead::Begin)? else { return Ok(None) };
+    // Every other backup has no history.
+    let has_history = site.backups.len().is_multiple_of(2);
+    let begin = if has_history { BackupRead::Begin } else { BackupRead::BeginKeys };
+    let Some(head) = read(site, console, begin)? else { return Ok(None) };
     let head = RegionHead::decode(&head).ok_or_else(|| damaged("the head is invalid".into()))?;
     let body = SnapshotBody::decode(&head.description).map_err(|it| damaged(it.to_string()))?;
 
     let mut writer = BackupWriter::new(Vec::new()).expect("a vector takes everything");
-    writer.begin_region(head).expect("a vector takes everything");
-    while let Some(offset) = writer.next_piece() {
-        let Some(piece) = read(site, console, BackupRead::Piece(offset))? else { return Ok(None) };
-        writer.add_piece(&piece).map_err(|it| damaged(it.to_string()))?;
+    let origin = Origin { uid: site.cluster, unix_ms: 0 };
+    writer.begin_region(&head, origin, has_history).expect("a vector takes everything");
+    while let Some(next) = writer.next_read() {
+        let Some(part) = read(site, console, next)? else { return Ok(None) };
+        writer.add(&part).map_err(|it| damaged(it.to_string()))?;
     }
 
     let disk = new_disk(site.random.next_u64());

@@ -28,7 +28,9 @@ pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
         | Bug::NeedsRoomForGarbage
         | Bug::SickNodeKeepsClients
         | Bug::SlowDisksDepose => (begin_of(seed, nodes), 20.0),
-        Bug::ChangeSurvivesTruncation
+        Bug::ArchiveSkipsPiece
+        | Bug::ArchivesUncommitted
+        | Bug::ChangeSurvivesTruncation
         | Bug::CutLogOpens
         | Bug::DamageIsCut
         | Bug::LeaseAfterTransfer
@@ -65,6 +67,9 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
     let meets = |crowd: Crowd| has(Task::Meet(crowd));
 
     let is_suited = match bug {
+        Bug::ArchiveSkipsPiece | Bug::ArchivesUncommitted => {
+            World::new(run, Vec::new(), false, None).rules().archive.is_some()
+        }
         Bug::BeginByRecovered => true,
         Bug::BufferKeepsOldVersion => {
             return shape.history_ns.is_some() && shape.change_buffer_bytes > 512 && run.nodes <= 3;

@@ -19,7 +19,7 @@
 //!    have applied the same entry.
 //! 4. **Rest.** All leases end in time, because no client renews them. The leader releases the log
 //!    that it kept for lagging followers, even without further writes. In some runs, one node
-//!    is sick before that (`sick_node`).
+//!    is sick before that (`sick_node`). An archive catches up, and is restored (`archives`).
 //! 5. **Equality.** All user rows and all internal rows of all nodes are equal.
 //! 6. **Requests.** Each request has ended exactly once, and no memory is reserved any more.
 
@@ -29,7 +29,8 @@ pub mod small_disks;
 
 use super::machine::{Goal, Health, Machine};
 use super::operator::Errand;
-use super::{World, copies, logins, meddler, operator, rot};
+use super::{World, archives, copies, logins, meddler, operator, rot};
+use crate::check::archiver;
 use crate::check::content::rows_from;
 use crate::faults;
 use crate::hooks::{Node, Verdict, Violation};
@@ -74,6 +75,11 @@ const MARKS: &[&str] = &[
     rot::CUT_NOTICED,
     rot::REJOINED,
     rot::REJOIN_CRASHED,
+    archiver::CRASHED,
+    archiver::GAP,
+    archiver::REMOVED,
+    archives::REWOUND,
+    archives::ROUNDED,
     copies::RESTORED,
     copies::RESTORE_CRASHED,
     logins::LOGGED_IN,
@@ -138,6 +144,7 @@ impl World {
         self.maybe_sick_node()?;
         self.converge()?;
         self.flush_ahead_of_follower()?;
+        self.check_archive()?;
         self.give_up_log()?;
         self.converge()?;
         self.compare()?;

@@ -16,10 +16,12 @@
 //! | `strike`, `rot`, `meddler`, `bandwidth` | Carry out the faults |
 //! | `excuses` | When a node may stop itself |
 //! | `operator`, `copies`, `logins`, `recover` | The operator of a single cluster |
+//! | `archives` | Restores the archive of that cluster |
 //! | `ending` | After the faults: does that cluster serve, and are its nodes equal? |
 //!
 //! Invariant: the world knows no rule of the server. It only decides when things happen.
 
+mod archives;
 mod bandwidth;
 mod certificates;
 mod clock;

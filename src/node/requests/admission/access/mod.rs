@@ -265,8 +265,8 @@ fn judge<'a>(user: Option<Account<'_>>, operation: &'a Operation<'_>) -> Result<
         Operation::Lease(LeaseRequest::Get { .. }) if user.uses_etcd_api => Ok(()),
         // Leases are for users who can attach keys to them. `leases` checks whose they are.
         Operation::Lease(_) => may_register(user),
-        Operation::Backup(_) if user.may_back_up() => Ok(()),
-        Operation::Backup(_) => Err(Denied::NoBackups),
+        Operation::Backup(_) | Operation::Archive(_) if user.may_back_up() => Ok(()),
+        Operation::Backup(_) | Operation::Archive(_) => Err(Denied::NoBackups),
         Operation::Trace(TraceRequest::Events | TraceRequest::Slow | TraceRequest::Clients)
         | Operation::Monitor(_)
         | Operation::Change(_)
@@ -454,7 +454,8 @@ pub(crate) fn check(cx: &mut Context, ticket: &Slot, command: &Command<'_>) -> R
 fn shows_old_state(command: &Command<'_>) -> bool {
     match command.operation {
         Operation::Document(subject) | Operation::Describe(subject) => subject == Subject::Users,
-        Operation::Watch(_) | Operation::Backup(_) | Operation::Query(_) => true,
+        Operation::Watch(_) | Operation::Query(_) => true,
+        Operation::Backup(_) | Operation::Archive(_) => true,
         _ => command.is_stale,
     }
 }

@@ -171,7 +171,7 @@ fn backup_needs_its_own_grant_and_all_keys() {
         (&[(b"", READ), (&key, WRITE)], false),
         (&[(b"r/", READ), (&key, READ)], false),
     ] {
-        for step in [BackupRead::Begin, BackupRead::Piece(0)] {
+        for step in [BackupRead::Begin, BackupRead::Part(0)] {
             let request = Request::Get { key: &step.key(), snapshot: SequenceNumber::ZERO };
             assert_eq!(is_allowed(&user(false, grants), &request), allowed, "{grants:?}");
         }
