@@ -25,6 +25,7 @@ mod jobs;
 mod lane_limit;
 mod name_lookup;
 pub mod platform;
+mod private_log;
 #[cfg(feature = "full")]
 mod random;
 pub mod special_files;
@@ -43,6 +44,7 @@ pub use home::{expand_home, path_parser};
 pub use jobs::OsJobs;
 pub use lane_limit::LaneLimit;
 pub use name_lookup::use_builtin_name_lookup;
+pub use private_log::PrivateLog;
 #[cfg(feature = "full")]
 pub use random::OsRandom;
 #[cfg(target_os = "linux")]
