@@ -16,7 +16,7 @@ use crate::method::Method;
 use crate::observer::{CallReports, CallStart, Counted, WatchFigure};
 use crate::port::NodeMemory;
 use crate::token::LoginInputs;
-use crate::{Code, Codec, Condition, NodeView, Opening, Rope, Status};
+use crate::{AuditEvent, Code, Codec, Condition, NodeView, Opening, Rope, Status};
 use beachdb_base::access::{Account, SERVER_USER, TokenHash};
 pub(crate) use beachdb_base::executor::TaskId;
 use beachdb_base::executor::{self, Executor};
@@ -240,6 +240,8 @@ pub(crate) struct Shared {
     pub departures: Departures,
     pub has_new_probe: bool,
     pub reports: CallReports,
+    /// The events of this run for the audit file.
+    pub audited: Vec<AuditEvent>,
 }
 
 impl Shared {
@@ -731,7 +733,20 @@ impl Call {
     /// a call that sends none needs this check.
     pub fn require_admin(&self) -> Result<(), Status> {
         let is_admin = self.is_server || self.user_passes(|user| user.is_admin);
-        if is_admin { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
+        if is_admin { Ok(()) } else { Err(self.deny()) }
+    }
+
+    /// Refuses the call because its user lacks a right that the node does not check.
+    pub fn deny(&self) -> Status {
+        self.audit("request", Err(ErrorCode::PermissionDenied));
+        Status::PERMISSION_DENIED
+    }
+
+    /// Reports an event to the audit file, with the call's user and method.
+    pub fn audit(&self, operation: &'static str, result: Result<SequenceNumber, ErrorCode>) {
+        let user = crate::login::user_name(self);
+        let detail = self.method.grpc().map_or("", |(_, path)| &path[1..]);
+        self.shared().audited.push(AuditEvent { operation, detail, user, result });
     }
 
     /// Sends a request to the node, and waits for the reply.

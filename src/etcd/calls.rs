@@ -24,7 +24,7 @@ use beachdb_base::Nanos;
 use beachdb_base::access::SERVER_USER;
 use beachdb_base::checksum;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb_proto::{Reply, Response};
+use beachdb_proto::{ErrorCode, Reply, Response};
 use slotmap::Key;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -218,6 +218,9 @@ impl Calls {
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
         shared.reports.report(now);
+        if !shared.audited.is_empty() {
+            std::mem::take(&mut shared.audited).into_iter().for_each(|event| node.audit(event));
+        }
         // 3. Send the requests. The node writes a document immediately, and it can have megabytes,
         //    so a run asks for at most one.
         let mut has_asked_for_document = false;
@@ -479,6 +482,9 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
                 // This read is refused before the message is decoded. The node counts a missing
                 // login, and is unavailable if it may lack the user of the client's certificate.
                 let refusal = Box::pin(call.last_seq(true)).await.err().unwrap_or(Status::NO_USER);
+                if refusal.code != Code::Unavailable {
+                    call.audit("request", Err(ErrorCode::Unauthenticated));
+                }
                 // etcd refuses each watch of a stream separately, and their requests are short.
                 if method != Method::Watch || refusal.code == Code::Unavailable {
                     return Err(refusal);

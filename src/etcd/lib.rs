@@ -97,7 +97,9 @@ pub use deflection::Availability;
 pub use encoded_events::EncodedEvents;
 pub use observer::WatchFigure;
 pub use observer::{CallObserver, GrpcMethod};
-pub use port::{Api, ApiSettings, NodeMemory, NodePort, NodeView, ScratchFile, ScratchJob};
+pub use port::{
+    Api, ApiSettings, AuditEvent, NodeMemory, NodePort, NodeView, ScratchFile, ScratchJob,
+};
 pub use probe::{Condition, Probe, ReadFailures};
 pub(crate) use route::{Head, Opening, Refusal};
 pub use route::{host_name, is_browser};

@@ -18,7 +18,7 @@ use beachdb_base::access::{
     Account, AccountKey, SERVER_USER, SlowSalt, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash,
     TokenUse, Verifier,
 };
-use beachdb_proto::Response;
+use beachdb_proto::{ErrorCode, Response};
 
 /// The tokens of open calls are looked up again after this many ticks, which take about a minute.
 const TICKS_PER_LOOKUP: u32 = 64;
@@ -202,7 +202,7 @@ async fn user_of_token(call: &Call) -> Result<Option<Account>, Status> {
 
 /// The name of the call's user; `None` without a login.
 pub(crate) fn user_name(call: &Call) -> Option<String> {
-    with_login(call, |login| Some(login.account.as_ref()?.name.clone()))?
+    Some(call.shared().call(call.id())?.login.as_ref()?.account.as_ref()?.name.clone())
 }
 
 /// Computes the slow verifier of a password. The server does the work on a lane.
@@ -231,7 +231,10 @@ pub(crate) async fn authenticate(
     // 2. Check the password. The user is looked up first, so that a token never belongs to a later
     //    password than the one that was checked.
     let credentials = Credentials::new(request.name.as_bytes(), request.password.as_bytes());
-    let credentials = credentials.ok_or(Status::AUTH_FAILED)?;
+    let Some(credentials) = credentials else {
+        call.audit("login", Err(ErrorCode::AuthFailed));
+        return Err(Status::AUTH_FAILED);
+    };
     let (account, inputs) = inputs(call, &credentials.user).await?;
     let server = call.as_server();
     server.ask(Ask::Auth(credentials.clone())).await.map_err(retryable)?;

@@ -5,7 +5,7 @@ use crate::{CallObserver, Condition, EncodedEvents, LoginInputs};
 use crate::{SharedValues, Version};
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
-use beachdb_proto::Command;
+use beachdb_proto::{Command, ErrorCode};
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -102,6 +102,30 @@ pub struct NodeMemory {
     pub unsent: usize,
 }
 
+/// An event for the audit file that no command shows.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AuditEvent {
+    /// The field of this name in its line.
+    pub operation: &'static str,
+    /// The same. It is empty if the line has none.
+    pub detail: &'static str,
+    /// The name of the user who has logged in.
+    pub user: Option<String>,
+    /// The revision, or the refusal.
+    pub result: Result<SequenceNumber, ErrorCode>,
+}
+
+impl AuditEvent {
+    /// A client without a login has sent more than a login needs.
+    pub const TOO_LARGE: Self = Self::refusal("too_large", ErrorCode::Unauthenticated);
+
+    /// The refusal of a request whose user is not known.
+    #[must_use]
+    pub const fn refusal(detail: &'static str, code: ErrorCode) -> Self {
+        Self { operation: "request", detail, user: None, result: Err(code) }
+    }
+}
+
 /// A temporary file. Its methods block, and return errors as text.
 pub trait ScratchFile: Send + Sync {
     /// Fails if the node would be short of disk space afterwards.
@@ -147,6 +171,8 @@ pub trait NodePort {
     fn stretch(&mut self, id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos);
     /// Counts the calls that were refused for lack of memory, and those that violated HTTP/2.
     fn count_refusals(&mut self, for_memory: u64, for_protocol: u64);
+    /// Writes a line to the audit file, if the server has one.
+    fn audit(&self, _event: AuditEvent) {}
 
     /// Whether the connection uses TLS.
     fn uses_tls(&self) -> bool;

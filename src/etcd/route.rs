@@ -7,9 +7,10 @@
 
 use crate::deflection::Retry;
 use crate::method::Method;
-use crate::{Code, Codec, NodePort, Probe};
+use crate::{AuditEvent, Code, Codec, NodePort, Probe};
 use beachdb_base::address::Address;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS};
+use beachdb_proto::ErrorCode;
 
 const NO_JSON: Refusal =
     Refusal { status: (404, "Not Found"), body: "The JSON calls are turned off. Use gRPC.\n" };
@@ -17,6 +18,7 @@ const WRONG_HOST: Refusal = Refusal {
     status: (421, "Misdirected Request"),
     body: "The Host header is not among the hosts that this server allows.\n",
 };
+const FOREIGN_HOST: AuditEvent = AuditEvent::refusal("foreign_host", ErrorCode::PermissionDenied);
 
 /// No valid token is as long as this.
 const MAX_TOKEN_TEXT_BYTES: usize = 512;
@@ -102,6 +104,7 @@ pub fn is_etcd_path(target: &str) -> bool {
 pub fn route(head: &impl Head, node: &dyn NodePort) -> Result<Opening, Refusal> {
     let refuse = |status, body| Err(Refusal { status, body });
     if head.header("origin").is_some() {
+        node.audit(AuditEvent::refusal("foreign_origin", ErrorCode::PermissionDenied));
         return refuse(
             Code::PermissionDenied.http(),
             "Web pages may not use this database: the request has an Origin header.\n",
@@ -134,6 +137,7 @@ pub fn route(head: &impl Head, node: &dyn NodePort) -> Result<Opening, Refusal> 
     let needs_login = method != Method::Metrics;
     let is_protected = || node.uses_tls() || needs_login && node.view().requires_login;
     if !is_grpc && is_private && name().is_some_and(|it| !is_protected() && !node.is_own_name(it)) {
+        node.audit(FOREIGN_HOST);
         return refuse(
             (421, "Misdirected Request"),
             "Without TLS or logins, the Host header must be an IP address, localhost, or a name in --advertise or --allow-hosts.\n",
@@ -171,6 +175,7 @@ fn check_json(head: &impl Head, node: &dyn NodePort) -> Result<(), Refusal> {
     if node.uses_tls() || settings.json_hosts.is_empty() || settings.json_hosts.iter().any(allows) {
         return Ok(());
     }
+    node.audit(FOREIGN_HOST);
     Err(WRONG_HOST)
 }
 

@@ -109,6 +109,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
 
     let by = login::user_name(call).unwrap_or_else(|| "no login".into());
     log::info!("snapshot: download begins revision={revision} bytes={file_bytes} by={by:?}");
+    call.audit("snapshot", Ok(revision));
 
     let mut file = BoltWriter::new(file_bytes);
     let mut download = Download::new(call, revision, file_bytes);

@@ -26,7 +26,7 @@ mod websocket;
 
 use crate::SendBuffer;
 use crate::route::is_etcd_path;
-use crate::{Api, CallId, Calls, NodePort};
+use crate::{Api, AuditEvent, CallId, Calls, NodePort};
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_proto::Reply;
@@ -162,6 +162,7 @@ impl EtcdPort {
         {
             self.calls.note_valid_user(node);
             if node.needs_login() {
+                node.audit(AuditEvent::TOO_LARGE);
                 self.stop(output);
             }
         }

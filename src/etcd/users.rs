@@ -135,7 +135,7 @@ pub(crate) fn require_admin_or(
     let is_allowed = call.user_passes(|own| {
         users.iter().any(|user| user.name == own.name && (user.admin || test(user)))
     });
-    if is_allowed { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
+    if is_allowed { Ok(()) } else { Err(call.deny()) }
 }
 
 /// A user without a password logs in with a certificate whose common name is the user's name.

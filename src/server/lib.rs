@@ -15,6 +15,7 @@
 //! | `config` | The `settings`, their translation from `etcd_flags`, and the reload after SIGHUP |
 //! | `http` | The HTTP port: probes, metrics, and the live page |
 //! | `observation` | The log, `metrics`, and the flight recorder |
+//! | `audit` | The audit file: deletes, administrative actions, logins, and refusals |
 //! | `net` | The real network on mio, listeners, and `tls_config` |
 //! | `stepping` | Lets the simulator run the server on its own system |
 //!
@@ -22,6 +23,7 @@
 //! sockets. This crate decides nothing about data. It refuses a request only if the bytes are
 //! invalid, or if one of its own limits is reached.
 
+mod audit;
 mod clients;
 mod commands;
 #[doc(hidden)]
@@ -91,6 +93,14 @@ pub enum ServerError {
     /// TLS cannot be used with the given certificates.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The audit file cannot be opened.
+    #[error("cannot open the audit file {name}: {source}; correct the setting audit-log")]
+    AuditLog {
+        /// The value of the setting.
+        name: String,
+        /// The operating system's reason.
+        source: io::Error,
+    },
     /// The data directory cannot be used.
     #[error(transparent)]
     Open(#[from] OpenError),

@@ -405,7 +405,7 @@ impl Node {
     pub fn account(&self, conn: u64, key: AccountKey<'_>) -> Option<Account> {
         let users = self.cx.replica.rows().users();
         let (known, used_s) = match key {
-            AccountKey::Certificate => (self.cx.access.certified(conn, users)?, None),
+            AccountKey::Certificate => (self.cx.access.certified(conn, users, true)?, None),
             AccountKey::Name(name) => (users.get(name)?, None),
             AccountKey::Token(hash) => {
                 let (known, used_s) = users.of_token(hash, self.cx.replica.rows().token_limit())?;
@@ -425,6 +425,21 @@ impl Node {
     #[must_use]
     pub fn user_of(&self, conn: u64) -> Option<&str> {
         self.cx.user_of(self.cx.access.last_caller(conn)).map(|user| &user.name[..])
+    }
+
+    /// The name of a command's user, if it has one. `named` is as in [`Command::user`].
+    #[must_use]
+    pub fn user_of_command(&self, conn: u64, named: Option<u64>) -> Option<&str> {
+        let caller = access::Caller { conn, user: UserId(named.unwrap_or(0)) };
+        self.cx.user_of(caller).map(|user| &user.name[..])
+    }
+
+    /// The name of the user to whom the certificate of this connection belongs.
+    #[must_use]
+    pub fn user_of_certificate(&self, conn: u64, uses_etcd_api: bool) -> Option<&str> {
+        let known =
+            self.cx.access.certified(conn, self.cx.replica.rows().users(), uses_etcd_api)?;
+        Some(&known.user.name)
     }
 
     /// Whether the client of this connection must log in before it may ask for anything.

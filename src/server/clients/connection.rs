@@ -35,6 +35,7 @@ use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
     REQUESTS_PER_ROUND, RequestMemory,
 };
+use beachdb_etcd::AuditEvent;
 use beachdb_etcd::Availability;
 use beachdb_etcd::CallId;
 use beachdb_etcd::EtcdPort;
@@ -745,6 +746,7 @@ impl Connection {
                 let header = frame::parse_header(head);
                 let message = "this server requires authentication: log in before you send a request of this size";
                 let error = ErrorReply::new(ErrorCode::Unauthenticated, refused(&header), message);
+                host.audit(AuditEvent::TOO_LARGE);
                 self.answer_frame(now, &header, error);
                 Step::Skip(header.length as usize)
             }

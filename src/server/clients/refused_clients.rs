@@ -6,9 +6,10 @@
 //! - A name that may be a token is not kept, because a client may have swapped the two.
 
 use beachdb_base::Nanos;
-use beachdb_tls::CertificateFault;
+use beachdb_tls::{CertificateFault, SessionError};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
+use std::io;
 use std::net::SocketAddr;
 
 const MAX_ENTRIES: usize = 128;
@@ -33,7 +34,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Certificate(CertificateFault::Missing) => "no_certificate",
             Self::Certificate(CertificateFault::Expired) => "certificate_expired",
@@ -50,6 +51,11 @@ impl Cause {
     const fn names_a_real_user(self) -> bool {
         matches!(self, Self::WrongToken | Self::LoginEnded | Self::NoRight)
     }
+}
+
+/// The error of TLS that has caused a failed read, if any.
+pub fn session_error(error: &io::Error) -> Option<&SessionError> {
+    error.get_ref()?.downcast_ref()
 }
 
 #[derive(Debug)]

@@ -198,6 +198,16 @@ settings! {
         help: "When clients must log in: always (`on`), never (`off`), or as set with beachctl auth (`cluster`). Use `off` to regain \
                access after the last admin's token is lost",
         manual: "When clients must log in: always (`on`), never (`off`), or as set with `beachctl auth` (`cluster`)", ..SECURITY }
+    AUDIT_LOG: String = { name: "audit-log", metavar: "FILE|stdout",
+        help: "Write a JSON line for each delete, administrative action, login, and refused access to this file, or to `stdout`. SIGHUP \
+               reopens the file",
+        manual: "Write [a line for each delete, administrative action, login, and refused access](security.md#the-audit-file) to this file, or to `stdout`",
+        ..SECURITY }
+    AUDIT_LOG_PUTS: bool = { name: "audit-log-puts", form: Switch, metavar: "AUDIT_LOG_PUTS", default: Fixed("false"),
+        help: "Also write a line to --audit-log for each put, with its key but not its value", ..SECURITY }
+    AUDIT_LOG_SIZE: u64 = { name: "audit-log-size", form: Bytes, metavar: "SIZE", range: (1 << 20, 1 << 50, "1MiB or more"),
+        default: Fixed("100MiB"),
+        help: "Size at which the file of --audit-log is renamed to `FILE.1`, which replaces the previous one", ..SECURITY }
 
     MAX_CONNECTIONS: usize = { name: "max-connections", form: Count, metavar: "N", range: (1, 1_000_000, "1 to 1000000"),
         default: Fixed("10000"), is_live: true,

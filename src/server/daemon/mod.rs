@@ -9,6 +9,7 @@ pub mod regions;
 pub mod system;
 
 use crate::ServerError;
+use crate::audit::AuditFile;
 use crate::commands::restore::RestoreArgs;
 use crate::config::cautions;
 use crate::config::reload::Reloader;
@@ -53,7 +54,9 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     }
     let drain_timeout = reloader.config().get(&settings::DRAIN_TIMEOUT);
     let system = OsSystem::new(reloader.config().get(&settings::IO_URING))?;
-    let process = Process::new(system.descriptor_limit(), &reloader);
+    let audit_file = AuditFile::start(reloader.config())?;
+    let audit = audit_file.as_ref().map(AuditFile::queue);
+    let process = Process { audit, ..Process::new(system.descriptor_limit(), &reloader) };
     for signal in [SIGTERM, SIGINT] {
         flag::register(signal, Arc::clone(&process.is_stopping))?;
     }

@@ -1,5 +1,6 @@
 //! Builds and runs the event loop of one region: its ports, its node, its links to other nodes.
 
+use crate::audit::Auditor;
 use crate::clients::rules::ClientRules;
 use crate::config::budget::Budget;
 use crate::config::reload::Reloader;
@@ -184,7 +185,8 @@ impl RegionLoop {
         };
         regions.subscribe(&system.network().waker());
         let region = Some(RegionHandle::new(Arc::clone(regions), place.further));
-        let cx = Context::new(Rc::clone(&system), env, service, peers, settings, limits);
+        let mut cx = Context::new(Rc::clone(&system), env, service, peers, settings, limits);
+        cx.audit = process.audit.clone().map(|queue| Auditor::new(queue, Arc::clone(&cx.clock)));
         let event_loop = EventLoop::new(cx, ports.listener, ports.http, dumper, region);
         Ok(Self { event_loop, system, regions: Arc::clone(regions), place, exit_check })
     }

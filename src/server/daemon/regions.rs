@@ -14,6 +14,7 @@
 //! - An error of any region ends the process.
 
 use crate::ServerError;
+use crate::audit::Queue;
 use crate::config::reload::Reloader;
 use crate::config::{Addresses, Advertised};
 use beachdb_base::RegionId;
@@ -41,6 +42,8 @@ pub(crate) struct Process {
     pub lacks_ready_line: AtomicBool,
     /// SIGTERM or SIGINT has arrived, or the loop of a region that was not removed has ended.
     pub is_stopping: Arc<AtomicBool>,
+    /// The queue of the audit file, which all regions share.
+    pub audit: Option<Arc<Queue>>,
 }
 
 impl Process {
@@ -54,6 +57,7 @@ impl Process {
             compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
             lacks_ready_line: AtomicBool::new(false),
             is_stopping: Arc::default(),
+            audit: None,
         }
     }
 }

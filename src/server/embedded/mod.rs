@@ -9,6 +9,7 @@ mod system;
 
 pub use config::ServerConfig;
 
+use crate::audit::AuditFile;
 use crate::config::process;
 use crate::config::settings;
 use crate::daemon::regions::Process;
@@ -197,10 +198,15 @@ fn end_of(progress: Progress) -> EmbeddedError {
 fn serve(guest: &Arc<Guest>, reloader: Reloader) {
     process::block_signals_of_failed_writes();
     let mut started = None;
+    // It is dropped last, because the loops of all regions write to it.
+    let mut audit_file = None;
     guest.run(|| {
         let system = GuestSystem::new(guest, reloader.config().get(&settings::IO_URING))?;
         let is_stopping = Arc::clone(&guest.is_stopping);
-        let process = Process { is_stopping, ..Process::new(system.descriptor_limit(), &reloader) };
+        audit_file = AuditFile::start(reloader.config())?;
+        let audit = audit_file.as_ref().map(AuditFile::queue);
+        let process =
+            Process { is_stopping, audit, ..Process::new(system.descriptor_limit(), &reloader) };
         let (regions, first) = daemon::start(system, process, reloader, None)?;
         let regions = started.insert(regions);
 

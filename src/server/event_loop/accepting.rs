@@ -18,6 +18,7 @@ use super::connection_limits::lacks_memory;
 use super::context::Context;
 use super::handshakes::Handshakes;
 use super::queue_limits;
+use crate::audit;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
 use crate::net::listeners::{Accepted, Listeners, Security};
@@ -166,6 +167,8 @@ impl Acceptor {
                     ),
                 }
             }
+            let request = audit::Request::new("connect", "");
+            cx.audit_event(peer, None, request, Err(ErrorCode::TooManyConnections));
             if clients.refused() >= MAX_REFUSED {
                 return;
             }

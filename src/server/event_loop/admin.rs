@@ -5,7 +5,7 @@ use super::client_table::Clients;
 use super::context::Context;
 use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
-use crate::clients::refused_clients::{Cause, RefusedClients};
+use crate::clients::refused_clients::{Cause, RefusedClients, session_error};
 use crate::observation::counters::CloseReason;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
@@ -14,7 +14,6 @@ use beachdb_proto::Operation;
 use beachdb_proto::{
     AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, Opcode, Response, TraceRequest,
 };
-use beachdb_tls::SessionError;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -92,10 +91,7 @@ impl ClientAdmin {
 
     /// A read has failed. The cause may be TLS.
     pub fn note_failed_read(&mut self, now: Nanos, address: SocketAddr, error: &io::Error) {
-        let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<SessionError>())
-        else {
-            return;
-        };
+        let Some(error) = session_error(error) else { return };
 
         log::info!("clients: TLS handshake failed client={address} reason={:?}", error.to_string());
         if let Some(fault) = error.fault {

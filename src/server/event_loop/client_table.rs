@@ -289,6 +289,9 @@ impl Clients {
         }
         cx.counters.closed[reason as usize] += 1;
         cx.records.closed(key.number());
+        if let Some(audit) = &mut cx.audit {
+            audit.closed(cx.service.node(), key.number(), &cx.actions);
+        }
         if !client.refused {
             cx.step(cx.now, Event::ConnectionClosed { conn: key.number() });
         }

@@ -3,7 +3,9 @@
 use super::limits::Limits;
 use super::memory_gauge::MemoryGauge;
 use super::service::Service;
+use crate::audit::{Auditor, Record, Request};
 use crate::clients::login_clock::LoginClock;
+use crate::clients::refused_clients::{Cause, session_error};
 use crate::clients::request_records::RequestRecords;
 use crate::clients::rules::ClientRules;
 use crate::config::exposure::allows_host;
@@ -16,12 +18,13 @@ use crate::observation::metrics::etcd::{self, CallCounts};
 use crate::observation::metrics::{Scrape, node_metrics};
 use crate::peers::Peers;
 use beachdb_base::breakdown::Breakdown;
-use beachdb_base::{Nanos, NodeId};
+use beachdb_base::{Nanos, NodeId, SequenceNumber};
 use beachdb_env::net::Network;
 use beachdb_env::{Clock, Disk, Env, Jobs};
 use beachdb_etcd::{Api, Availability, Condition};
 use beachdb_node::{Action, Event, NodeState, Origin};
-use beachdb_proto::{Opcode, Response};
+use beachdb_proto::{ErrorCode, Opcode, Response};
+use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -94,6 +97,8 @@ pub struct Context {
     pub etcd: Rc<Api>,
     pub timers: Timers,
     pub records: RequestRecords,
+    /// `None` without an audit file.
+    pub audit: Option<Auditor>,
     pub login_clock: LoginClock,
     pub(super) memory_gauge: MemoryGauge,
     /// When the process began, in nanoseconds since 1970.
@@ -138,6 +143,7 @@ impl Context {
             limits,
             counters: Counters::default(),
             calls,
+            audit: None,
             login_clock: LoginClock::new(now, wall_ms),
             started: wall_ms.saturating_mul(1_000_000).saturating_sub(now.0),
             timers: Timers::default(),
@@ -159,6 +165,28 @@ impl Context {
     #[must_use]
     pub fn hit(&mut self, limit: Limit, client: SocketAddr) -> bool {
         self.counters.limits.note(self.now, limit, client)
+    }
+
+    /// Writes the audit line of an event that is not a command: its revision, or its refusal.
+    pub fn audit_event(
+        &self,
+        client: SocketAddr,
+        user: Option<&str>,
+        request: Request,
+        result: Result<SequenceNumber, ErrorCode>,
+    ) {
+        if let Some(audit) = &self.audit {
+            let record = Record::new(client, user.map(Arc::from), request);
+            audit.report(self.service.node(), record, result);
+        }
+    }
+
+    /// Writes the audit line of a client whose certificate was refused, if that has caused `error`.
+    pub fn audit_failed_read(&self, client: SocketAddr, error: &io::Error) {
+        if let Some(fault) = session_error(error).and_then(|error| error.fault) {
+            let request = Request::new("login", Cause::Certificate(fault).name());
+            self.audit_event(client, None, request, Err(ErrorCode::AuthFailed));
+        }
     }
 
     /// Gives the node the present state of the links, for its status.
@@ -213,6 +241,10 @@ impl Context {
         let mut out = Scrape::default();
         self.counters.metrics(&mut out, gauges);
         self.calls.write(&mut out);
+        if let Some(audit) = &self.audit {
+            let dropped = audit.queue().dropped();
+            out.audit_lines_dropped(dropped.actions, dropped.refusals);
+        }
         self.peers.metrics(self.now, self.service.standing(), &mut out);
         let node = self.service.node();
         let (status, stats) = (node.status(self.now), node.stats(self.now));

@@ -4,6 +4,7 @@ use super::admin::ClientAdmin;
 use super::context::Context;
 use super::reconnects::Reconnects;
 use super::recording::Recorder;
+use crate::audit;
 use crate::clients::client::ClientKey;
 use crate::clients::host::{Host, LoginStep, Receipt};
 use crate::clients::login_delays::LoginDelays;
@@ -14,7 +15,7 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
-use beachdb_etcd::{Api, Availability, Condition, LoginInputs, NodeMemory, NodePort};
+use beachdb_etcd::{Api, AuditEvent, Availability, Condition, LoginInputs, NodeMemory, NodePort};
 use beachdb_etcd::{NodeView, ScratchJob};
 use beachdb_node::{Action, Event, NodeState, Origin};
 use beachdb_proto::{AdminRequest, ErrorCode, Request, Response, TraceRequest};
@@ -50,6 +51,25 @@ impl Dispatcher<'_> {
     /// Sends a command to the part that answers it. Returns the decision about an AUTH.
     #[inline]
     fn dispatch(&mut self, command: Command<'_>) -> Option<LoginStep> {
+        if self.cx.audit.is_some() { self.dispatch_audited(command) } else { self.route(command) }
+    }
+
+    #[inline(never)]
+    fn dispatch_audited(&mut self, command: Command<'_>) -> Option<LoginStep> {
+        let origin = Origin { conn: self.conn, request_id: command.id };
+        let audit = self.cx.audit.as_ref();
+        let prepared = audit.and_then(|audit| audit.prepare(self.cx.service.node(), &command));
+        let step = self.route(command);
+
+        let refusal = self.refusal(origin.request_id);
+        if let (Some(audit), Some(prepared)) = (&mut self.cx.audit, prepared) {
+            audit.submitted(self.cx.service.node(), (origin, self.address), prepared, refusal);
+        }
+        step
+    }
+
+    #[inline]
+    fn route(&mut self, command: Command<'_>) -> Option<LoginStep> {
         self.cx.counters.requests += 1;
         let origin = Origin { conn: self.conn, request_id: command.id };
         match command.operation {
@@ -81,12 +101,22 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// The client has shown a certificate with these names.
-    pub fn introduce(&mut self, names: Vec<String>) {
-        if !names.is_empty() && !self.cx.settings.rules.ignores_names {
-            let event = Event::Certificate { conn: self.conn, names };
-            self.cx.step(self.at, event);
-            self.has_new_user = true;
+    /// The client has shown a certificate with these names. Returns whether they may log it in.
+    pub fn introduce(&mut self, names: Vec<String>) -> bool {
+        if names.is_empty() || self.cx.settings.rules.ignores_names {
+            return false;
+        }
+        self.cx.step(self.at, Event::Certificate { conn: self.conn, names });
+        self.has_new_user = true;
+        true
+    }
+
+    /// Writes the audit line of a login, if the client's certificate belongs to a user.
+    pub fn audit_certificate(&self, speaks_etcd: bool) {
+        let node = self.cx.service.node();
+        if let Some(user) = node.user_of_certificate(self.conn, speaks_etcd) {
+            let request = audit::Request::new("login", "certificate");
+            self.cx.audit_event(self.address, Some(user), request, Ok(node.last_seq()));
         }
     }
 
@@ -239,6 +269,11 @@ impl NodePort for Dispatcher<'_> {
                 );
             }
         }
+    }
+
+    fn audit(&self, event: AuditEvent) {
+        let request = audit::Request::new(event.operation, event.detail);
+        self.cx.audit_event(self.address, event.user.as_deref(), request, event.result);
     }
 
     fn uses_tls(&self) -> bool {

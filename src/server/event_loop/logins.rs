@@ -85,8 +85,14 @@ impl Dispatcher<'_> {
         if refusal.is_some() {
             self.login_delays.failed(self.at, self.address.ip());
         }
+
+        let is_known = self.cx.service.node().verifier(auth.user) != Verifier::NOBODY;
+        if let Some(audit) = &mut self.cx.audit {
+            // A name that no user has may be a token, because the client may have swapped the two.
+            let origin = Origin { conn: self.conn, request_id: id };
+            audit.checked_login(origin, self.address, is_known.then_some(auth.user));
+        }
         if refusal == Some(ErrorCode::AuthFailed) {
-            let is_known = self.cx.service.node().verifier(auth.user) != Verifier::NOBODY;
             let cause = if is_known { Cause::WrongToken } else { Cause::UnknownUser };
             self.admin.note_failed_login(self.cx.now, self.address, auth.user, cause);
         }

@@ -265,6 +265,14 @@ impl EventLoop {
 
     /// Waits for input or a timer, and runs one turn. After an `Err`, the loop must not run again.
     pub fn step(&mut self) -> Result<(), End> {
+        let result = self.wait_and_turn();
+        if let (Err(_), Some(audit)) = (&result, &mut self.cx.audit) {
+            audit.ended(self.cx.service.node(), &self.cx.actions);
+        }
+        result
+    }
+
+    fn wait_and_turn(&mut self) -> Result<(), End> {
         // Sleep until a socket, a job, a signal, or a timer needs a turn.
         let (turned_at, slept_at) = self.last_turn;
         let mut events = std::mem::take(&mut self.events);
@@ -695,8 +703,15 @@ impl EventLoop {
             return;
         };
 
-        // A result that the connection cannot take is replaced with an error.
+        // The audit file gets the node's outcome, even if the client cannot take it. The calls of
+        // etcd's API share a connection, so its last user may not be the user of this request.
         let address = client.caller.address;
+        if let Some(audit) = &mut self.cx.audit {
+            let user = client.caller.user.as_deref().filter(|_| !client.connection.speaks_etcd());
+            audit.answered(self.cx.service.node(), (origin, address), user, opcode, &reply);
+        }
+
+        // A result that the connection cannot take is replaced with an error.
         match &reply {
             Reply::Done(response) => {
                 let fits = reply_limits::fits(&self.cx, &self.clients, client, response);

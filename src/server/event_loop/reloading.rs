@@ -9,8 +9,11 @@ use crate::net::tls_config::{Reading, TlsConfig};
 use beachdb_env::{Jobs, Lane};
 use std::time::Duration;
 
-/// Starts the jobs that read the config file and the certificates.
+/// Starts the jobs that read the config file and the certificates, and reopens the audit file.
 pub(super) fn begin(cx: &mut Context) {
+    if let Some(audit) = &cx.audit {
+        audit.queue().reopen();
+    }
     read_settings(cx);
     read_certificates(&mut cx.settings.tls, &*cx.jobs, true);
 }

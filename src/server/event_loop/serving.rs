@@ -11,6 +11,8 @@ use crate::observation::counters::CloseReason;
 use crate::observation::limit_hits::Limit;
 use beachdb_base::Nanos;
 use beachdb_env::net::{MAX_BATCH_SOCKETS, Operation};
+use beachdb_etcd::{AuditEvent, NodePort};
+use beachdb_proto::ErrorCode;
 use std::io;
 
 const _: () = assert!(MAX_BATCH_SOCKETS * SMALL_READ_BYTES <= READ_BUDGET_BYTES);
@@ -203,16 +205,20 @@ impl EventLoop {
                 client.usage.total.received_bytes += n as u64;
                 client.recent_bytes += n;
                 // The node does not know a refused connection, and would not learn of its end.
-                if !client.refused {
-                    dispatcher.introduce(client.socket.take_names());
-                }
+                let has_certificate =
+                    !client.refused && dispatcher.introduce(client.socket.take_names());
                 self.request_limits.note_input(n);
                 // The first byte may have decided this.
                 dispatcher.uses_tls = client.socket.is_tls();
                 if client.socket.is_plain_on_tls() {
+                    dispatcher.audit(AuditEvent::refusal("no_tls", ErrorCode::WrongProtocol));
                     client.connection.ask_for_tls(now, bytes);
                 } else {
                     client.connection.feed(arrived, bytes, &mut dispatcher);
+                }
+                // The user of a certificate depends on the protocol, which is known only now.
+                if has_certificate {
+                    dispatcher.audit_certificate(client.connection.speaks_etcd());
                 }
                 if client.connection.speaks_etcd() {
                     dispatcher.cx.counters.etcd_bytes.received += n as u64;
@@ -231,6 +237,7 @@ impl EventLoop {
                     log::info!("clients: closed the connection of a dead host client={address}");
                 }
                 dispatcher.admin.note_failed_read(now, dispatcher.address, &e);
+                dispatcher.cx.audit_failed_read(address, &e);
                 log_failed("reading", key, &e);
                 failed = true;
             }

@@ -2,6 +2,7 @@
 //! for its report, and sends frames to the viewers of the live page.
 
 use super::context::Context;
+use crate::audit::Request;
 use crate::http::rounds::Rounds;
 use crate::http::{HttpPort, Pages};
 use crate::jobs::{self, JobResult};
@@ -15,9 +16,11 @@ use beachdb_page::roles::{Roles, Standing};
 use beachdb_page::traffic::Traffic;
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::ReportFrame;
-use beachdb_proto::{Opcode, Response};
+use beachdb_proto::{ErrorCode, Opcode, Response};
 use beachdb_proto::{Refusal, Reply};
 use bytes::Bytes;
+use std::io;
+use std::net::SocketAddr;
 
 /// A report has this many slow requests.
 const SLOW_REQUESTS: usize = 8;
@@ -159,5 +162,14 @@ impl Pages for View<'_> {
 
     fn is_own_name(&self, name: &str) -> bool {
         self.cx.is_own_name(name)
+    }
+
+    fn note_foreign_host(&self, client: SocketAddr) {
+        let request = Request::new("request", "foreign_host");
+        self.cx.audit_event(client, None, request, Err(ErrorCode::PermissionDenied));
+    }
+
+    fn note_failure(&self, client: SocketAddr, error: &io::Error) {
+        self.cx.audit_failed_read(client, error);
     }
 }

@@ -6,6 +6,7 @@ use crate::net::transport::Transport;
 use beachdb_base::Nanos;
 use bytes::Bytes;
 use std::io::{self, Read, Write};
+use std::net::SocketAddr;
 
 /// From the first byte of a request until its answer was taken, in nanoseconds.
 const EXCHANGE_DEADLINE: u64 = 5_000_000_000;
@@ -21,6 +22,7 @@ const MAX_LINGER_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Exchange {
     socket: Transport,
+    client: SocketAddr,
     responder: Responder,
     output: Bytes,
     sent: usize,
@@ -57,10 +59,16 @@ pub enum Progress {
 }
 
 impl Exchange {
-    pub fn new(mut socket: Transport, token: usize, now: Nanos) -> io::Result<Self> {
+    pub fn new(
+        mut socket: Transport,
+        client: SocketAddr,
+        token: usize,
+        now: Nanos,
+    ) -> io::Result<Self> {
         socket.register(token)?;
         Ok(Self {
             socket,
+            client,
             responder: Responder::new(),
             output: Bytes::new(),
             sent: 0,
@@ -77,7 +85,7 @@ impl Exchange {
         self.begin_answer(answer);
     }
 
-    fn begin_answer(&mut self, Answer { bytes, streams }: Answer) {
+    fn begin_answer(&mut self, Answer { bytes, streams, .. }: Answer) {
         self.output = bytes.into();
         self.sent = 0;
         self.state = if streams { State::Streaming } else { State::Writing };
@@ -154,11 +162,14 @@ impl Exchange {
     /// Answers the request that is there, or reads more of it.
     fn read(&mut self, now: Nanos, pages: &dyn Pages, may_stream: bool) -> io::Result<bool> {
         if let Some(answer) = self.responder.answer(pages, may_stream) {
+            if answer.is_foreign_host {
+                pages.note_foreign_host(self.client);
+            }
             self.begin_answer(answer);
             return Ok(false);
         }
         let mut chunk = [0; 2048];
-        let n = self.socket.read(&mut chunk)?;
+        let n = self.socket.read(&mut chunk).inspect_err(|e| pages.note_failure(self.client, e))?;
         if n == 0 || self.socket.is_plain_on_tls() {
             self.state = State::Over;
         } else if std::mem::take(&mut self.is_kept) {
@@ -208,7 +219,7 @@ mod tests {
     fn a_viewer_that_does_not_read_misses_events_and_times_out() {
         let (mut sockets, _viewers) = crate::net::os_network::connected_pairs(1);
         let socket = Transport::accepted(Nanos(0), sockets.remove(0), None);
-        let mut exchange = Exchange::new(socket, 1, Nanos(0)).unwrap();
+        let mut exchange = Exchange::new(socket, ([127, 0, 0, 1], 1).into(), 1, Nanos(0)).unwrap();
         exchange.state = State::Streaming;
 
         // No socket buffer holds this event.

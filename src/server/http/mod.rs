@@ -44,6 +44,8 @@ use beachdb_base::limits::MAX_HTTP_CONNECTIONS;
 use beachdb_etcd::Condition;
 use bytes::Bytes;
 use exchange::{Exchange, Progress};
+use std::io;
+use std::net::SocketAddr;
 
 /// Connections accepted, and mostly answered, before peers and clients have their turn.
 const ACCEPTS_PER_TURN: usize = 16;
@@ -73,6 +75,10 @@ pub trait Pages {
     fn is_own_name(&self, _name: &str) -> bool {
         false
     }
+    /// A request of this client was refused because of its host name.
+    fn note_foreign_host(&self, _client: SocketAddr) {}
+    /// The connection of this client has failed, perhaps because of its certificate.
+    fn note_failure(&self, _client: SocketAddr, _error: &io::Error) {}
 }
 
 /// The listener and its connections.
@@ -165,7 +171,7 @@ impl HttpPort {
         self.stalled = false;
         self.has_more = false;
         for _ in 0..ACCEPTS_PER_TURN {
-            let Accepted { socket, security, .. } = match self.listeners.accept() {
+            let Accepted { socket, from, security, .. } = match self.listeners.accept() {
                 Ok(Some(accepted)) => accepted,
                 Ok(None) => return,
                 Err(e) => {
@@ -187,7 +193,7 @@ impl HttpPort {
             }
 
             let socket = Transport::accepted(now, socket, session).with_security(security);
-            match Exchange::new(socket, self.token + 1 + free, now) {
+            match Exchange::new(socket, from, self.token + 1 + free, now) {
                 Ok(mut exchange) => {
                     // The last slots are for connections that only receive a refusal.
                     if free >= MAX_HTTP_CONNECTIONS {

@@ -28,6 +28,8 @@ pub struct Answer {
     pub bytes: Vec<u8>,
     /// Events follow these bytes.
     pub streams: bool,
+    /// It refuses a request that is addressed to another server.
+    pub is_foreign_host: bool,
 }
 
 /// The answer to the first request in `input`, or `None` while that is not complete.
@@ -77,14 +79,15 @@ impl Responder {
 
         let wall_s = pages.wall_s().filter(|seconds| *seconds < END_OF_DATES_S);
         let date = wall_s.map(|s| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(s)));
-        Some(Answer { bytes: self.encode(&page, &date.unwrap_or_default()), streams })
+        let bytes = self.encode(&page, &date.unwrap_or_default());
+        Some(Answer { bytes, streams, is_foreign_host: page.status == 421 })
     }
 
     /// Answers that there are too many connections, whatever is asked.
     pub fn refuse(&mut self) -> Answer {
         self.connection.close();
         let page = Page::text(503, "too many HTTP connections; try again\n");
-        Answer { bytes: self.encode(&page, ""), streams: false }
+        Answer { bytes: self.encode(&page, ""), streams: false, is_foreign_host: false }
     }
 
     /// Returns the next request when it can be answered, or the refusal of an invalid one.

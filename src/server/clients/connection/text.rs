@@ -10,6 +10,7 @@ use crate::clients::host::Host;
 use crate::clients::in_flight::Unanswered;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_INLINE_BYTES;
+use beachdb_etcd::AuditEvent;
 use beachdb_proto::ScanHint;
 use beachdb_proto::inline::{self, InlineCommand, InlineError, InlineRequest};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
@@ -48,6 +49,9 @@ impl Connection {
             None => return Step::Need(0),
         };
         if line.len() > most {
+            if is_long {
+                host.audit(AuditEvent::TOO_LARGE);
+            }
             let message = format!("a text line is at most {most} bytes");
             let error = ErrorReply::new(ErrorCode::FrameTooLarge, Effect::NotApplied, message);
             self.write_text_error(now, error);

@@ -135,7 +135,7 @@ impl EncodeLabelValue for LabelValue {
 /// The rows of all tables.
 fn rows() -> impl Iterator<Item = &'static Info> {
     let further = [&table::SPACE, &table::RIVALS, &table::REPLICA_DIFFERS, &table::LIMIT_HITS];
-    TABLE.iter().chain(ETCD_TABLE).chain(further)
+    TABLE.iter().chain(ETCD_TABLE).chain(further).chain([&table::AUDIT_LINES_DROPPED])
 }
 
 #[derive(Clone, Debug)]
@@ -220,6 +220,12 @@ impl Scrape {
         for node in differing {
             self.push_further(&table::REPLICA_DIFFERS, Some((*node).into()), 1);
         }
+    }
+
+    /// Adds the lines that the audit file lacks.
+    pub(crate) fn audit_lines_dropped(&mut self, actions: u64, refusals: u64) {
+        self.push_further(&table::AUDIT_LINES_DROPPED, Some("action".into()), actions);
+        self.push_further(&table::AUDIT_LINES_DROPPED, Some("refusal".into()), refusals);
     }
 
     /// Adds how often a limit has applied.

@@ -269,6 +269,15 @@ pub(super) const REPLICA_DIFFERS: Info = Info {
            1 for each member whose data differs from that of this node.",
 };
 
+pub(super) const AUDIT_LINES_DROPPED: Info = Info {
+    group: "Audit file",
+    kind: Kind::Counter,
+    name: "beachd_audit_lines_dropped",
+    labels: &["kind"],
+    help: "Lines that the audit file lacks, by kind: action or refusal. All regions of a node report \
+           the same numbers. Only with an audit file.",
+};
+
 pub(super) const LIMIT_HITS: Info = Info {
     group: "Limits",
     kind: Kind::Counter,

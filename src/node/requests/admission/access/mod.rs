@@ -118,11 +118,18 @@ impl ConnectionAuth {
         matches!(self.login(conn), Login::PerRequest { .. })
     }
 
-    /// The user of this connection's certificate in etcd's API. The common name counts only if
-    /// no DNS name is assigned to a user.
-    pub fn certified<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
+    /// The user of this connection's certificate. In etcd's API, any user's name counts as a common
+    /// name, but only if no DNS name is assigned to a user.
+    pub fn certified<'u>(
+        &self,
+        conn: u64,
+        users: &'u Users,
+        uses_etcd_api: bool,
+    ) -> Option<&'u Known> {
         let names = &self.by_connection.get(&conn)?.certificate;
-        users.of_certificate(names).or_else(|| users.of_common_name(names))
+        users
+            .of_certificate(names)
+            .or_else(|| users.of_common_name(names).filter(|_| uses_etcd_api))
     }
 
     /// The connection with its last user, for reports and for the limits before a login.
