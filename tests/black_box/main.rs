@@ -10,6 +10,7 @@
 )]
 
 mod addresses;
+mod audit;
 mod backlog;
 mod bad_data;
 mod bad_input;
