@@ -27,7 +27,7 @@ use beachdb_base::archive::Position;
 use beachdb_base::backup::LiveKey;
 use beachdb_base::batch::BatchRef;
 use beachdb_base::raft_message::Entry;
-use beachdb_base::timeline::{Choice, Moment};
+use beachdb_base::timeline::{Choice, Moment, show_time};
 use beachdb_engine::checkpoint::write_manifest;
 use beachdb_engine::{BulkLoad, EngineOptions};
 use beachdb_env::Env;
@@ -298,9 +298,12 @@ impl Player<'_> {
         let Route::Replay(_, choice) = route else {
             let chosen = choose(self.replay.machine(), self.replay.rows(), moment);
             return chosen.map_err(|why| {
-                let advice = "beachd verify lists what the archive can restore";
-                let why =
-                    format!("no chain has this moment, nor has the next base: {why}; {advice}");
+                let Position { revision, unix_ms, .. } = self.chain.base.position;
+                let why = format!(
+                    "no pieces lead to this moment, and the next base, at revision {revision} of \
+                     {}, lacks it too: {why}; beachd verify lists what can be restored",
+                    show_time(unix_ms)
+                );
                 self.source.refuse(self.source.archive.refusal(why))
             });
         };

@@ -156,7 +156,7 @@ settings! {
         ..GENERAL }
     EXPECT_ARCHIVE: bool = { name: "expect-archive", form: Switch, metavar: "EXPECT_ARCHIVE", default: Fixed("false"), is_live: true,
         help: "Report that the archive is late unless beachctl backup --follow keeps up. Set it on all voters",
-        manual: "Report that the [archive](backup-and-recovery.md#archives) is late unless an archiver keeps up", ..GENERAL }
+        manual: "Report that the [archive](archives.md) is late unless an archiver keeps up", ..GENERAL }
     STANDBY: bool = { name: "standby", form: Switch, metavar: "STANDBY", default: Fixed("false"), is_live: true,
         help: "Mark this learner as the standby of a second site: doctor reports its lag, and does not advise promoting it",
         manual: "Mark this learner as the [standby](backup-and-recovery.md#a-standby-at-a-second-site) of a second site", ..GENERAL }

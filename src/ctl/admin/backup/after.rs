@@ -12,7 +12,8 @@ use beachdb_archive::folder::{FileName, Folder};
 use beachdb_base::backoff::Backoff;
 use beachdb_base::hash::key_hash;
 use beachdb_env::os::special_files;
-use std::io;
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
@@ -83,7 +84,8 @@ impl AfterCommand {
 
             match result {
                 Ok(()) => {
-                    drop(special_files::append(&self.journal, format!("{name}\n").as_bytes()));
+                    let journal = File::options().create(true).append(true).open(&self.journal);
+                    drop(journal.and_then(|mut it| it.write_all(format!("{name}\n").as_bytes())));
                     archiver.with_uploads(|uploads| uploads.finish(name));
                     complaints.end();
                     retries.reset();
