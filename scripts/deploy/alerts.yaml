@@ -53,6 +53,30 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} lacks {{ $value }} log entries."
           action: "If it runs: compare its log sync time and its link with those of the others (beachctl doctor). It needs no help when it has just been started."
+      - alert: BeachdArchiveLate
+        # Only the leader knows all committed entries. The alert belongs to the job, so a new leader continues it.
+        expr: max by (job) (beachd_archive_lag_seconds and on (job, instance) beachd_leader == 1 and on (job, instance) beachd_archive_expected == 1) > 30
+        for: 1m
+        # A restarted node counts the lag from its start, and an election leaves no leader to ask.
+        keep_firing_for: 3m
+        labels: { severity: page }
+        annotations:
+          summary: "The archive of {{ $labels.job }} is late: a restore would lose the recent writes."
+          action: "Read the archiver's log (journalctl -u beachd-archive), and start it if it has stopped. It must reach every member, and its disk and its --after command must work."
+      - alert: BeachdStandbyLags
+        expr: max by (job, instance) (beachd_standby_lag_seconds) > 30
+        for: 2m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The standby {{ $labels.instance }} lacks the last {{ $value | humanizeDuration }}."
+          action: "Check its link to the leader, which must carry the rate of the writes, and its disk. Do not promote it."
+      - alert: BeachdAuditLinesDropped
+        # Clients without a login can cause dropped refusals, so those do not count.
+        expr: max by (job, instance) (increase(beachd_audit_lines_dropped_total{kind="action"}[15m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "The audit file of {{ $labels.instance }} lacks lines about actions."
+          action: "Its disk is full or slow, or the reader of its stdout is. Free space, move the file to a faster disk, or turn audit-log-puts off."
       - alert: BeachdRivalCluster
         expr: beachd_rivals > 0
         for: 1m

@@ -130,3 +130,87 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: 'ALERTS{alertname="BeachdFileDescriptors",alertstate="firing",severity="ticket",job="shore",instance="a"}', value: 1 }
+
+  - name: an archive is late only by the lag of a leader that expects it
+    interval: 1m
+    input_series:
+      - { series: 'beachd_leader{job="dead",instance="a"}', values: "1x20" }
+      - { series: 'beachd_archive_expected{job="dead",instance="a"}', values: "1x20" }
+      - { series: 'beachd_archive_lag_seconds{job="dead",instance="a"}', values: "0+60x20" }
+      # An idle cluster has no lag. The archiver does not reach its follower.
+      - { series: 'beachd_leader{job="idle",instance="a"}', values: "1x20" }
+      - { series: 'beachd_archive_expected{job="idle",instance="a"}', values: "1x20" }
+      - { series: 'beachd_archive_lag_seconds{job="idle",instance="a"}', values: "0x20" }
+      - { series: 'beachd_leader{job="idle",instance="b"}', values: "0x20" }
+      - { series: 'beachd_archive_expected{job="idle",instance="b"}', values: "1x20" }
+      - { series: 'beachd_archive_lag_seconds{job="idle",instance="b"}', values: "0+60x20" }
+      - { series: 'beachd_leader{job="unexpected",instance="a"}', values: "1x20" }
+      - { series: 'beachd_archive_expected{job="unexpected",instance="a"}', values: "0x20" }
+      - { series: 'beachd_archive_lag_seconds{job="unexpected",instance="a"}', values: "0+60x20" }
+      - { series: 'beachd_leader{job="restarted-archiver",instance="a"}', values: "1x20" }
+      - { series: 'beachd_archive_expected{job="restarted-archiver",instance="a"}', values: "1x20" }
+      - { series: 'beachd_archive_lag_seconds{job="restarted-archiver",instance="a"}', values: "0x8 45 0x10" }
+    promql_expr_test:
+      - expr: ALERTS{alertname="BeachdArchiveLate",alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="BeachdArchiveLate",alertstate="firing",severity="page",job="dead"}', value: 1 }
+
+  - name: a late archive stays late through an election and a restart of all nodes, until the archiver returns
+    interval: 1m
+    input_series:
+      # Node a leads until minute 4, and node b from minute 6. Both are down in minute 10, and the archiver returns in minute 20.
+      - { series: 'beachd_leader{job="shore",instance="a"}', values: "1x4 0x4 stale 0x19" }
+      - { series: 'beachd_archive_expected{job="shore",instance="a"}', values: "1x9 stale 1x19" }
+      - { series: 'beachd_archive_lag_seconds{job="shore",instance="a"}', values: "0+60x9 stale 10+60x8 0x10" }
+      - { series: 'beachd_leader{job="shore",instance="b"}', values: "0x5 1x3 stale 1x19" }
+      - { series: 'beachd_archive_expected{job="shore",instance="b"}', values: "1x9 stale 1x19" }
+      - { series: 'beachd_archive_lag_seconds{job="shore",instance="b"}', values: "0+60x9 stale 10+60x8 0x10" }
+    promql_expr_test:
+      # It fires in each minute from 2 to 19.
+      - expr: count_over_time(ALERTS{alertname="BeachdArchiveLate",alertstate="firing"}[1h])
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="BeachdArchiveLate",alertstate="firing",severity="page",job="shore"}', value: 18 }
+      - expr: ALERTS{alertname="BeachdArchiveLate",alertstate="firing"}
+        eval_time: 25m
+        exp_samples: []
+
+  - name: an archive is late if no archiver has reported since all nodes started
+    interval: 1m
+    input_series:
+      - { series: 'beachd_leader{job="shore",instance="a"}', values: "_x5 1x10" }
+      - { series: 'beachd_archive_expected{job="shore",instance="a"}', values: "_x5 1x10" }
+      - { series: 'beachd_archive_lag_seconds{job="shore",instance="a"}', values: "_x5 5+60x10" }
+    promql_expr_test:
+      - expr: ALERTS{alertname="BeachdArchiveLate",alertstate="firing"}
+        eval_time: 8m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="BeachdArchiveLate",alertstate="firing",severity="page",job="shore"}', value: 1 }
+
+  - name: a standby lags only if it does not catch up
+    interval: 1m
+    input_series:
+      - { series: 'beachd_standby_lag_seconds{job="shore",instance="slow"}', values: "0+20x20" }
+      - { series: 'beachd_standby_lag_seconds{job="shore",instance="current"}', values: "0.2x20" }
+      - { series: 'beachd_standby_lag_seconds{job="shore",instance="after-burst"}', values: "0x8 40 50 0x10" }
+    promql_expr_test:
+      - expr: ALERTS{alertname="BeachdStandbyLags",alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="BeachdStandbyLags",alertstate="firing",severity="ticket",job="shore",instance="slow"}', value: 1 }
+
+  - name: the audit file may drop refusals, but no actions
+    interval: 1m
+    input_series:
+      - { series: 'beachd_audit_lines_dropped_total{job="shore",instance="full",kind="action"}', values: "0x5 1x30" }
+      - { series: 'beachd_audit_lines_dropped_total{job="shore",instance="flooded",kind="action"}', values: "0x35" }
+      - { series: 'beachd_audit_lines_dropped_total{job="shore",instance="flooded",kind="refusal"}', values: "0+1000x35" }
+    promql_expr_test:
+      - expr: ALERTS{alertname="BeachdAuditLinesDropped",alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="BeachdAuditLinesDropped",alertstate="firing",severity="ticket",job="shore",instance="full"}', value: 1 }
+      - expr: ALERTS{alertname="BeachdAuditLinesDropped",alertstate="firing"}
+        eval_time: 30m
+        exp_samples: []
