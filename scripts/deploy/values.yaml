@@ -59,9 +59,33 @@ backup:
   # Your container, which runs after the verification, to upload the file $(BACKUP_FILE) or to remove old files from /backups.
   afterwards: {}
 
-# Begin with the data of this backup. Only `helm install` reads these values.
+# One pod keeps an archive of the log (docs/archives.md), and the members get the setting expect-archive.
+archive:
+  enabled: false
+  # Your PersistentVolumeClaim. The archive is its directory `archive`. The pod holds the volume, so do not use backup.claim.
+  claim: ""
+  # The login, with the keys of backup.secret. By default, the chart issues a certificate for the name `archiver`.
+  secret: ""
+  # How far back a restore can reach. With "", nothing is removed.
+  keep: 7d
+  # The default is the members' resources.
+  resources: {}
+  after:
+    # /bin/sh runs this text for each new file, with $BEACH_PATH and $BEACH_NAME. Kubernetes expands nothing in it, or in `env`.
+    command: ""
+    # The archiver then runs in this image, which needs beachctl, /bin/sh, and your programs. Its root is read-only.
+    image: ""
+    # Variables, as NAME: VALUE.
+    env: {}
+    # These three have the form of Kubernetes. The volume names `archive` and `login` are taken.
+    envFrom: []
+    volumes: []
+    volumeMounts: []
+
+# Begin with the data of a backup or an archive. Only `helm install` reads these values.
 restore:
   claim: ""
+  # The path within the claim: a backup, `archive`, or `archive/UID`.
   file: ""
   # Rewind the keys to this revision or time (docs/backup-and-recovery.md#undo-a-mistake).
   at: ""

@@ -17,6 +17,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: member
 {{- end -}}
 
+{{- define "beachdb.archiverLabels" -}}
+{{ include "beachdb.releaseLabels" . }}
+app.kubernetes.io/component: archiver
+{{- end -}}
+
 {{/* The namespace and the labels of an object. The labels come last, so that a template can add more. */}}
 {{- define "beachdb.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}
@@ -77,5 +82,9 @@ beachdb-node,*.{{ include "beachdb.domain" . }},{{ $name }},{{ $service }},{{ $s
 
 {{/* The clients that get a certificate, separated by commas. */}}
 {{- define "beachdb.clients" -}}
-{{- prepend .Values.tls.clients "admin" | uniq | join "," -}}
+{{- $clients := prepend .Values.tls.clients "admin" -}}
+{{- if and (.Values.archive).enabled (not (.Values.archive).secret) -}}
+{{- $clients = append $clients "archiver" -}}
+{{- end -}}
+{{- $clients | uniq | join "," -}}
 {{- end -}}

@@ -43,6 +43,26 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 {{- end -}}
 
+{{/* Quotes a word of a command, or a variable's value. Kubernetes would expand $(NAME) in it, and turns each $$ into $. */}}
+{{- define "beachdb.verbatim" -}}
+{{ replace "$" "$$" . | toJson }}
+{{- end -}}
+
+{{/* The variables with which beachctl logs in. The pod mounts the Secret `.secret` at /login. */}}
+{{- define "beachdb.login" -}}
+- {name: BEACHCTL_ENDPOINTS, value: {{ include "beachdb.endpoints" . | quote }}}
+- {name: BEACHCTL_TLS_CA, value: /login/ca.crt}
+{{- if .Values.tls.requireClientCertificates }}
+- {name: BEACHCTL_TLS_CERT, value: /login/tls.crt}
+- {name: BEACHCTL_TLS_KEY, value: /login/tls.key}
+{{- else }}
+- {name: BEACHCTL_TOKEN_FILE, value: /login/token}
+- name: BEACHCTL_USER
+  valueFrom:
+    secretKeyRef: {name: {{ quote .secret }}, key: user}
+{{- end }}
+{{- end -}}
+
 {{- define "beachdb.claim" -}}
 accessModes: [ReadWriteOnce]
 {{- with .Values.storage.className }}

@@ -41,17 +41,7 @@ spec:
               command: [beachctl, --timeout=1m, backup, $(BACKUP_FILE)]
               env:
                 {{- include "beachdb.backupFile" $ | nindent 16 }}
-                - {name: BEACHCTL_ENDPOINTS, value: {{ include "beachdb.endpoints" $ | quote }}}
-                - {name: BEACHCTL_TLS_CA, value: /login/ca.crt}
-                {{- if $hasCertificates }}
-                - {name: BEACHCTL_TLS_CERT, value: /login/tls.crt}
-                - {name: BEACHCTL_TLS_KEY, value: /login/tls.key}
-                {{- else }}
-                - {name: BEACHCTL_TOKEN_FILE, value: /login/token}
-                - name: BEACHCTL_USER
-                  valueFrom:
-                    secretKeyRef: {name: {{ quote $secret }}, key: user}
-                {{- end }}
+                {{- include "beachdb.login" (set (omit $) "secret" $secret) | nindent 16 }}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
                 - {name: login, mountPath: /login, readOnly: true}

@@ -1,9 +1,24 @@
 {{- /*
-Restores a backup into the volume of member 1, before the StatefulSet exists. That member then adds the others.
+Restores a backup or an archive into the volume of member 1, before the StatefulSet exists. That member then adds the others.
 checks.yaml has made sure that the claim is new. `beachd restore` also refuses a directory with data.
 */ -}}
 {{- if and .Release.IsInstall .Values.restore.file -}}
 {{- $name := include "beachdb.name" . -}}
+
+{{- /* During a trial, the archiver of the original release still runs. A ReadWriteOnce volume is then available only on its machine. */ -}}
+{{- $machine := "" -}}
+{{- range $pod := (lookup "v1" "Pod" .Release.Namespace "").items -}}
+  {{- $isArchiver := eq (dig "metadata" "labels" "app.kubernetes.io/component" "" $pod) "archiver" -}}
+  {{- $hasEnded := or $pod.metadata.deletionTimestamp (has (dig "status" "phase" "" $pod) (list "Failed" "Succeeded")) -}}
+  {{- range $pod.spec.volumes -}}
+    {{- if and $isArchiver (not $hasEnded) (eq (dig "persistentVolumeClaim" "claimName" "" .) $.Values.restore.claim) -}}
+      {{- if and ($.Values.archive).enabled (eq ($.Values.archive).claim $.Values.restore.claim) -}}
+        {{- fail (printf "The pod %s still writes an archive to the claim %s. For a trial, set archive.enabled=false" $pod.metadata.name $.Values.restore.claim) -}}
+      {{- end -}}
+      {{- $machine = $pod.spec.nodeName -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -32,6 +47,13 @@ spec:
       labels: {{- include "beachdb.releaseLabels" . | nindent 8 }}
     spec:
       {{- include "beachdb.pod" . | nindent 6 }}
+      {{- with $machine }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchFields: [{key: metadata.name, operator: In, values: [{{ quote . }}]}]
+      {{- end }}
       restartPolicy: Never
       containers:
         - name: restore

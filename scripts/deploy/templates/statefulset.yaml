@@ -75,6 +75,9 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
             {{- include "beachdb.settings" . | nindent 12 }}
+            {{- if and (.Values.archive).enabled (not (hasKey .Values.settings "expect-archive")) }}
+            - {name: BEACHD_EXPECT_ARCHIVE, value: "true"}
+            {{- end }}
             # With these variables, `kubectl exec … -- beachctl` needs no flags.
             - {name: BEACHCTL_ENDPOINTS, value: {{ include "beachdb.endpoints" . | quote }}}
             - {name: BEACHCTL_TLS_CA, value: /tls/node/ca.crt}
