@@ -3,7 +3,8 @@
 
     /usr/bin/python3 scripts/compat/chart-commands.py
 
-The script checks what the chart renders or refuses for each state of a cluster. It then forms a cluster, backs it up, restores it, and loses volumes.
+The script checks what the chart renders or refuses for each state of a cluster. It then forms a cluster, and loses volumes.
+It restores the cluster from a backup, and from the archiver's volume.
 It needs Helm 4, and the Debian packages curl, iproute2, and python3-yaml. It exits with 3 without the programs.
 
 Variables: BIN (target/release, with beachd and beachctl), and OUT (target/chart, for the logs).
@@ -13,15 +14,17 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
-from chart.pods import MEMBERS, NETWORK, Pods
+from chart.pods import MEMBERS, NETWORK, SHELL_IMAGE, Pods
 from chart.render import Helm
 from lib.containers import BIN, DEPLOY, Json, read_yaml
 from lib.hosts import attempt
 from lib.launch import Launcher, isolate
+from lib.manual import Page
 from lib.script import ROOT, TARGET, help_if_asked, need
 
 RUN = Path(os.environ.get("OUT", TARGET / "chart")).resolve() / "run"
@@ -31,6 +34,10 @@ check = LAUNCHER.check
 OWN_SECRETS = "tls.source=secret,tls.nodeSecret=own-node,tls.adminSecret=own-admin"
 BACKUP = "backup.enabled=true,backup.claim=backups"
 RESTORE = "restore.claim=backups,restore.file=monday.backup"
+ARCHIVE = "archive.enabled=true,archive.claim=archive"
+RESTORE_ARCHIVE = "restore.claim=archive,restore.file=archive"
+# YAML, Helm, or Kubernetes would change this text if the chart did not quote it.
+AWKWARD_TEXT = """$(BEACHCTL_TLS_CA) $$ $$(a) "b": #c \\n {{ d }} <no value> é\n  e"""
 OPTIONS = f"{BACKUP},backup.afterwards.image=mine,monitoring.podMonitor=true,monitoring.alerts=true,monitoring.dashboard=true,monitoring.labels.a=b"
 
 
@@ -47,7 +54,7 @@ def five_members(ready: int) -> Json:
 
 
 def check_files(helm: Helm) -> None:
-    for values in ["", f"{OPTIONS},{RESTORE},tls.source=cert-manager"]:
+    for values in ["", f"{OPTIONS},{ARCHIVE},{RESTORE},tls.source=cert-manager"]:
         done = helm.attempt("lint", "--strict", DEPLOY, "--set", values)
         check(done.returncode == 0, f"helm lint fails: {done.stdout}")
 
@@ -113,6 +120,33 @@ def check_upgrade(helm: Helm, installed: dict[str, Json]) -> None:
     check(not of_kind(helm.render("", [*secrets, job, disarmed], is_upgrade=True), "Job"), "an upgrade repeats the init of a rollback")
     on_old_volumes = helm.render("", [*secrets, claim(1)])["Job/beachdb-init-1"]
     check(not of_kind(helm.render("", [*secrets, on_old_volumes], is_upgrade=True), "Job"), "an upgrade repeats the init of a reinstallation")
+
+
+def check_archive_options(helm: Helm) -> None:
+    objects = helm.render(f"{OPTIONS},{ARCHIVE},tls.source=cert-manager", existing=None)
+    template = objects["Deployment/beachdb-archiver"]["spec"]["template"]
+    for name in ["Service/beachdb", "Service/beachdb-members", "StatefulSet/beachdb", "PodDisruptionBudget/beachdb", "PodMonitor/beachdb"]:
+        selector = objects[name]["spec"]["selector"]
+        check(not selector.get("matchLabels", selector).items() <= template["metadata"]["labels"].items(), f"{name} selects the archiver")
+    check(not of_kind(objects, "PersistentVolumeClaim"), "uninstalling deletes the archive's claim")
+    check("Certificate/beachdb-client-archiver" in objects, "no Certificate creates the archiver's Secret")
+    check("--keep=7d" in template["spec"]["containers"][0]["command"], "the archiver does not keep seven days")
+
+    helm.refuses("needs archive.claim", "archive.enabled=true")
+    helm.refuses("needs archive.secret", f"{ARCHIVE},{OWN_SECRETS}")
+    helm.refuses("needs archive.secret", f"{ARCHIVE},tls.requireClientCertificates=false")
+    helm.refuses("has no /bin/sh", f"{ARCHIVE},archive.after.command=sync")
+
+    # `helm upgrade --reuse-values` does not add the defaults of a newer chart.
+    check(helm.render(f"{OWN_SECRETS},archive=null") == helm.render(OWN_SECRETS), "the values of an older chart give other objects")
+
+    # A trial restore must run on the machine that has the volume, and must leave the archive alone.
+    archiver: Json = {"apiVersion": "v1", "kind": "Pod", "metadata": {**template["metadata"], "name": "old"}, "spec": {**template["spec"], "nodeName": "n2"}}
+    ending: Json = {**archiver, "metadata": {**archiver["metadata"], "deletionTimestamp": "2027-01-01T00:00:00Z"}}
+    for values, pod, is_bound in [(RESTORE_ARCHIVE, archiver, True), (RESTORE, archiver, False), (f"{RESTORE_ARCHIVE},{ARCHIVE}", ending, False)]:
+        affinity = helm.render(values, [pod])["Job/beachdb-restore"]["spec"]["template"]["spec"].get("affinity")
+        check(('["n2"]' in json.dumps(affinity)) == is_bound, f"with `{values}`, the restore has the affinity {affinity}")
+    helm.refuses("For a trial", f"{RESTORE_ARCHIVE},{ARCHIVE}", [archiver])
 
 
 def succeeds(done: subprocess.CompletedProcess[str], what: str) -> str:
@@ -199,8 +233,93 @@ def restore(helm: Helm, pods: Pods) -> None:
     check(succeeds(pods.exec(3, "beachctl", "--timeout=15s", "get", "app/a"), "get") == "saved\n", "the restored cluster has another value")
 
 
+def archive_status(pods: Pods, number: int) -> Json:
+    status = succeeds(attempt("curl", "--noproxy", "*", f"http://{NETWORK}.{number}:7402/status"), "curl")
+    archive: Json = json.loads(status).get("archive", {})
+    return archive
+
+
+def wait_until_archived(pods: Pods) -> None:
+    """Every member must have heard from the archiver that it has the whole log."""
+    LAUNCHER.wait_until_ready("archiver", lambda: all(archive_status(pods, number).get("lag_entries") == 0 for number in MEMBERS), limit_s=60)
+
+
+def restore_archive(helm: Helm, pods: Pods, values: str) -> subprocess.CompletedProcess[str]:
+    """Deletes the members' volumes, and runs the restore Job of a new installation. The archiver still runs, as during a trial."""
+    for number in MEMBERS:
+        LAUNCHER.stop(f"beachdb-{number}")
+        shutil.rmtree(pods.claim(f"data-beachdb-{number}"))
+    pods.apply(helm.render(f"{ARCHIVE},{values}", [pods.objects["Secret/beachdb-ca"]]))
+    return pods.run_job(pods.objects["Job/beachdb-restore"])
+
+
+def start_restored(pods: Pods) -> str:
+    """The new release's archiver may start before the members. Returns the value of app/a."""
+    LAUNCHER.stop("archiver", signal.SIGTERM)
+    LAUNCHER.start("archiver", *pods.in_archiver())
+    for number in MEMBERS:
+        pods.start(number)
+    wait_until_ready(pods)
+    wait_until_archived(pods)
+    return succeeds(pods.exec(3, "beachctl", "--timeout=15s", "get", "app/a"), "get")
+
+
+def keep_archive(helm: Helm, pods: Pods) -> int:
+    """Turns the archiver on by an upgrade, with a command that copies its files. Returns the revision of the first of two writes."""
+    after = {
+        "command": f"""install -D "$BEACH_PATH" "/copy/$BEACH_NAME" &&\nprintf '%s|' '{AWKWARD_TEXT}' "$PLAIN" "$SECRET" > "/copy/$BEACH_NAME.text\"""",
+        "image": SHELL_IMAGE,
+        "env": {"PLAIN": AWKWARD_TEXT},
+        "envFrom": [{"secretRef": {"name": "upload"}}],
+        "volumes": [{"name": "copy", "persistentVolumeClaim": {"claimName": "copy"}}],
+        "volumeMounts": [{"name": "copy", "mountPath": "/copy"}],
+    }
+    values = RUN / "archive.json"
+    values.write_text(json.dumps({"archive": {"enabled": True, "claim": "archive", "after": after}}))
+    add_user = Page("kubernetes.md")["Keep an archive"].block("user add").splitlines()[0].split(" -- ")[1]
+    succeeds(pods.exec(1, *add_user.split(), "--timeout=15s"), "user add")
+    pods.apply(helm.render(values, [it for it in pods.objects.values() if it["kind"] == "Secret"], is_upgrade=True))
+    pods.objects["Secret/upload"] = {"data": {"SECRET": base64.b64encode(b"key")}}
+    for number in MEMBERS:
+        LAUNCHER.stop(f"beachdb-{number}")
+        pods.start(number)
+    wait_until_ready(pods)
+    check(all(archive_status(pods, number).get("expected") for number in MEMBERS), "a member does not expect the archive")
+
+    LAUNCHER.start("archiver", *pods.in_archiver())
+    wait_until_archived(pods)
+    refused = attempt(*pods.in_archiver("beachctl", "--timeout=15s", "put", "app/a", "forbidden"))
+    check("PERMISSION_DENIED" in refused.stderr, f"the archiver's write is not refused: {refused.stderr}")
+
+    # The base is complete, so only pieces have these writes.
+    revision = int(json.loads(succeeds(pods.exec(1, "beachctl", "--timeout=15s", "--json", "put", "app/a", "earlier"), "put"))["last_seq"])
+    succeeds(pods.exec(1, "beachctl", "--timeout=15s", "put", "app/a", "newest"), "put")
+    wait_until_archived(pods)
+
+    copy = pods.claim("copy")
+    texts = {file.read_text() for file in copy.glob("*/*.backup.text")}
+    check(texts == {f"{AWKWARD_TEXT}|{AWKWARD_TEXT}|key|"}, f"the shell has received {texts}")
+    check(f"to {revision + 1}" in succeeds(attempt(BIN / "beachd", "verify", copy), "verify"), "the command has not copied the newest write")
+    return revision
+
+
+def use_archive(helm: Helm, pods: Pods) -> None:
+    revision = keep_archive(helm, pods)
+    [folder] = [it.parent for it in pods.claim("archive").glob("archive/*/*.backup")]
+
+    succeeds(restore_archive(helm, pods, RESTORE_ARCHIVE), "the restore from the archive")
+    check(start_restored(pods) == "newest\n", "the restored cluster lacks the newest write")
+
+    # The restored cluster has added its own uid to the archive.
+    refused = restore_archive(helm, pods, RESTORE_ARCHIVE)
+    check(refused.returncode == 1 and f"archive/{folder.name}" in refused.stderr, f"the restore does not list the uids: {refused.stderr}")
+    succeeds(restore_archive(helm, pods, f"{RESTORE_ARCHIVE}/{folder.name},restore.at={revision}"), "the restore of one uid")
+    check(start_restored(pods) == "earlier\n", "the restored cluster is not rewound")
+    LAUNCHER.stop("archiver")
+
+
 def use_tokens(helm: Helm, pods: Pods) -> None:
-    pods.apply(helm.render(f"tls.requireClientCertificates=false,{BACKUP},backup.secret=login"))
+    pods.apply(helm.render(f"tls.requireClientCertificates=false,{BACKUP},backup.secret=login,{ARCHIVE},archive.secret=archiver"))
     pods.objects["Secret/beachdb-admin-token"] = {"data": {}}
     start_on_empty_volumes(pods, MEMBERS)
     token = succeeds(pods.run_job(pods.objects["Job/beachdb-init-1"]), "init").splitlines()[0]
@@ -212,6 +331,12 @@ def use_tokens(helm: Helm, pods: Pods) -> None:
     pods.objects["Secret/beachdb-admin-token"] = {"data": {"token": login["token"]}}
     succeeds(pods.exec(1, "beachctl", "--timeout=15s", "put", "a", "b"), "the admin's put")
     back_up(pods, "tuesday")
+
+    token = succeeds(pods.exec(1, "beachctl", "--timeout=15s", "user", "add", "archiver", "--backup"), "user add").splitlines()[0]
+    login = {key: base64.b64encode(value.encode()) for key, value in [("user", "archiver"), ("token", token)]}
+    pods.objects["Secret/archiver"] = {"data": {**pods.objects["Secret/login"]["data"], **login}}
+    LAUNCHER.start("archiver", *pods.in_archiver())
+    wait_until_archived(pods)
 
 
 def main() -> None:
@@ -227,6 +352,7 @@ def main() -> None:
     check_options(helm)
     check_refusals(helm, installed)
     check_upgrade(helm, installed)
+    check_archive_options(helm)
 
     with LAUNCHER:
         pods = Pods(LAUNCHER)
@@ -239,6 +365,7 @@ def main() -> None:
         back_up(pods, "monday")
         check_shrink(helm, pods)
         restore(helm, pods)
+        use_archive(helm, pods)
         use_tokens(helm, pods)
     print("the chart's commands work")
 

@@ -35,6 +35,7 @@ STEPS: list[tuple[Callable[[Writer], None], bool]] = [
     (procedures.reinstall, True),
     (procedures.back_up_and_restore, True),
     (procedures.lose_restored_volume, False),
+    (procedures.keep_archive, False),
 ]
 STARTED = time.monotonic()
 

@@ -11,7 +11,9 @@ from lib.launch import Launcher
 
 NETWORK = "192.0.2"
 MEMBERS = [1, 2, 3]
-JOBS = 4  # the host of all Jobs
+JOBS = 4  # the host of all Jobs, and of the archiver
+SHELL_IMAGE = "beachdb-with-shell"  # It adds these programs to BeachDB's image.
+SHELL_PROGRAMS = ["/bin/sh", "/bin/install"]
 
 
 class Pods:
@@ -49,8 +51,11 @@ class Pods:
         variables: dict[str, str] = {}
 
         def expand(text: str) -> str:
-            return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
+            """Kubernetes replaces $(NAME) with a variable, and $$ with $."""
+            return re.sub(r"\$\$|\$\((\w+)\)", lambda found: variables[found[1]] if found[1] else "$", text)
 
+        for source in container.get("envFrom", []):
+            variables.update({file.name: file.read_text() for file in self.secret(source["secretRef"]["name"]).iterdir()})
         for variable in container.get("env", []):
             if "value" in variable:
                 variables[variable["name"]] = expand(variable["value"])
@@ -69,6 +74,8 @@ class Pods:
             else:
                 volumes[volume["name"]] = self.claim(volume["persistentVolumeClaim"]["claimName"])
         mounts = [Mount(volumes[it["name"]], it["mountPath"], it.get("readOnly", False)) for it in container["volumeMounts"]]
+        if container["image"] == SHELL_IMAGE:
+            mounts += [Mount(Path(program), program) for program in SHELL_PROGRAMS]
         return in_container(self.hosts[number], [expand(word) for word in command], variables, mounts)
 
     def member(self) -> tuple[Json, Json]:
@@ -82,6 +89,12 @@ class Pods:
 
     def exec(self, number: int, *command: str) -> subprocess.CompletedProcess[str]:
         return attempt(*self.command_line(number, f"beachdb-{number}", *self.member(), list(command)))
+
+    def in_archiver(self, *command: str) -> list[str]:
+        """The command line for a command in the archiver's container. The default is the container's own command."""
+        pod = self.objects["Deployment/beachdb-archiver"]["spec"]["template"]["spec"]
+        container = pod["containers"][0]
+        return self.command_line(JOBS, "archiver", pod, container, list(command) or container["command"])
 
     def passes(self, number: int, probe: str) -> bool:
         _, container = self.member()

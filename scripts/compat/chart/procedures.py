@@ -212,6 +212,18 @@ def lose_restored_volume(writer: Writer) -> None:
     lose_volume(writer, 1)
 
 
+def keep_archive(_: Writer) -> None:
+    """The trial restores from the archiver's volume while the archiver runs."""
+    run(PAGE["Keep an archive"].block("user add"))
+    run(PAGE["Keep an archive"].block("cat >>"))
+    run(PAGE["Keep an archive"].inline("kubectl rollout") + "; kubectl rollout status deployment beachdb-archiver")
+    repeat("kubectl exec beachdb-1 -- beachctl status | grep 'current; a restore would lose'")
+
+    from_archive = {"restore.claim=backups,restore.file=FILE": PAGE["Restore"].inline("restore.claim=")}
+    keys = run(replace(PAGE["Restore"].block("beachdb-trial"), from_archive))
+    check("app/hello" in keys, f"the trial has the keys {keys}")
+
+
 def lose_all_volumes() -> None:
     """This ends the cluster."""
     run(f"kubectl delete pvc {MEMBERS} --wait=false; kubectl delete pods {MEMBERS}; helm upgrade beachdb scripts/deploy --reuse-values")

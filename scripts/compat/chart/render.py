@@ -13,8 +13,8 @@ from lib.launch import Launcher
 
 # The kinds that Helm must find, by the path of their API.
 KINDS = {
-    "/api/v1": ["ConfigMap", "PersistentVolumeClaim", "Secret", "Service"],
-    "/apis/apps/v1": ["StatefulSet"],
+    "/api/v1": ["ConfigMap", "PersistentVolumeClaim", "Pod", "Secret", "Service"],
+    "/apis/apps/v1": ["Deployment", "StatefulSet"],
     "/apis/batch/v1": ["CronJob", "Job"],
     "/apis/policy/v1": ["PodDisruptionBudget"],
 }
@@ -64,13 +64,13 @@ class Helm:
         variables = [f"HOME={self.launcher.logs}", "KUBECONFIG=/dev/null", f"HELM_KUBEAPISERVER={self.address}", "HELM_NAMESPACE=default"]
         return subprocess.run(["env", *variables, "helm", *words], capture_output=True, text=True, timeout=60)
 
-    def template(self, values: str, existing: Sequence[Json] | None, is_upgrade: bool) -> subprocess.CompletedProcess[str]:
-        """With `None` for the existing objects, Helm has no cluster."""
+    def template(self, values: str | Path, existing: Sequence[Json] | None, is_upgrade: bool) -> subprocess.CompletedProcess[str]:
+        """The values are a file, or the text for --set. With `None` for the existing objects, Helm has no cluster."""
         self.existing = existing or []
         flags = [] if existing is None else ["--dry-run=server", "--disable-openapi-validation", "--take-ownership"]
-        return self.attempt("template", "beachdb", DEPLOY, "--set", values, f"--is-upgrade={is_upgrade}", *flags)
+        return self.attempt("template", "beachdb", DEPLOY, "--values" if isinstance(values, Path) else "--set", values, f"--is-upgrade={is_upgrade}", *flags)
 
-    def render(self, values: str = "", existing: Sequence[Json] | None = (), is_upgrade: bool = False, is_rollback: bool = False) -> dict[str, Json]:
+    def render(self, values: str | Path = "", existing: Sequence[Json] | None = (), is_upgrade: bool = False, is_rollback: bool = False) -> dict[str, Json]:
         """Returns the objects by KIND/NAME. A rollback to this revision has its own hooks."""
         done = self.template(values, existing, is_upgrade)
         self.launcher.check(done.returncode == 0, f"Helm refuses `{values}`: {done.stderr}")

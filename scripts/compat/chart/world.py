@@ -17,7 +17,7 @@ from lib.script import ROOT
 K = Path(os.environ.setdefault("K", "/srv/beachdb-kubeadm"))
 SCRIPTS = ROOT / "scripts/compat/kubeadm"
 HOSTS = [1, 2, 3]
-VOLUMES_PER_HOST = 10  # A released volume is never used again.
+VOLUMES_PER_HOST = 12  # A released volume is never used again.
 
 Json = dict[str, Any]
 
