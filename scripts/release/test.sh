@@ -8,7 +8,7 @@
 # archive       the archive, in an empty Debian system
 # package       installation, first start, reboot, and removal of the package, under systemd
 # upgrade       the package over the data and the unit of commit 70f3bfb
-# backup        the timer for nightly backups
+# backup        the timer for nightly backups, and the archiver
 # lookup        host names, on a system that has a further NSS module
 # etcd-unit     Debian's own unit of etcd, with beachd as its program
 # image         the container image

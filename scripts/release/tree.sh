@@ -15,8 +15,8 @@ cd "$ROOT"
 for program in "$tree"/bin/*; do
   [ "${program##*/}" = beachd ] || "${EMULATOR[@]}" "$program" --write-pages "$tree" > /dev/null
 done
-install -t "$tree/bin" scripts/deploy/beachd-backup
-install -Dm644 -t "$tree/lib/systemd/system" scripts/deploy/{beachd.service,beachd-backup.service,beachd-backup.timer}
+install -t "$tree/bin" scripts/deploy/{beachd-backup,beachd-archive-upload}
+install -Dm644 -t "$tree/lib/systemd/system" scripts/deploy/{beachd.service,beachd-archive.service,beachd-backup.service,beachd-backup.timer}
 install -Dm644 -t "$tree/share/beachdb" scripts/deploy/{alerts.yaml,beachd.toml,grafana.json}
 git ls-files -z CHANGELOG.md LICENSE README.md SECURITY.md CONTRIBUTING.md docs proto-spec scripts/{README,book/licenses}.md --error-unmatch | xargs -0 -I{} install -Dm644 {} "$doc/{}"
 cp -rT --no-preserve=mode target/book "$doc/book"

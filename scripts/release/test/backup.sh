@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# backup.sh: tests the nightly backups of the Debian package under systemd. ../test.sh calls it.
+# backup.sh: tests the nightly backups and the archiver of the Debian package under systemd. ../test.sh calls it.
 # shellcheck disable=SC2016 # the machine's shell expands the commands
 set -euo pipefail
 . "$(dirname "$0")/machine.sh"
@@ -48,3 +48,11 @@ must "beachd restore --no-start --config /etc/beachd.toml --from $BACKUPS/beachd
 must 'chown -R beachdb: /var/lib/beachd && systemctl start beachd'
 wait_for_port
 expect b 'beachctl --timeout 30s get a'
+
+say "the archiver works in its sandbox, and returns after a crash"
+is_archived() { run "beachd export --from /var/lib/beachd-archive $1 | grep -q $1"; } # KEY
+must 'beachd-archive-upload --help && systemctl enable --now beachd-archive && beachctl put first sand'
+wait_for "the first key in the archive" is_archived first
+must 'systemctl kill --signal KILL beachd-archive && beachctl put second sand'
+wait_for "the second key in the archive" is_archived second
+expect 1 'systemctl show --value --property NRestarts beachd-archive'

@@ -23,6 +23,7 @@ expect '' 'dpkg --verify beachdb'
 expect '' 'systemd-analyze verify --man=no /usr/lib/systemd/system/beachd*'
 expect beachdb "stat -c %U /proc/\$($MAIN_PID)"
 expect disabled 'systemctl is-enabled beachd-backup.timer || true'
+expect disabled 'systemctl is-enabled beachd-archive || true'
 
 say "a reload applies the config file, and refuses a mistake"
 must 'echo "max-connections = 77" >> /etc/beachd.toml && systemctl reload beachd'
