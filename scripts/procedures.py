@@ -11,7 +11,7 @@ After each procedure, all nodes must vote, require a login, and have exactly the
 commands that has neither run nor an entry in NOT_RUN. The same holds for a rule of doctor that names a command, and RULES_NOT_RUN.
 
 Each machine has its own network and directories, in namespaces. scripts/lib/systemctl stands in for systemd. The script needs root, curl, etcd, etcdctl,
-iproute2, and openssl, and it exits with 3 without them.
+iproute2, openssl, and rclone, and it exits with 3 without them.
 
 Variables: BIN (target/release, with beachd and beachctl), OLD_BIN (BIN, the programs with which the nodes begin), OUT (target/procedures, for the logs).
 """
@@ -23,9 +23,9 @@ from collections.abc import Callable
 
 from lib.doctor_rules import rules_with_commands
 from lib.launch import isolate
-from lib.procedures import moving, operations, recovery, security, upgrading
+from lib.procedures import archives, moving, operations, recovery, security, standby, upgrading
 from lib.procedures.moving import MOVING
-from lib.procedures.steps import FOLLOWED_RULES, OPERATIONS, RECOVERY, SECURITY, TROUBLESHOOTING
+from lib.procedures.steps import ARCHIVES, FOLLOWED_RULES, OPERATIONS, RECOVERY, SECURITY, TROUBLESHOOTING
 from lib.procedures.upgrading import OLDER_UPGRADES, UPGRADING
 from lib.script import need
 from lib.secure_cluster import BIN, INSTALL, OLD_BIN, RUN, SECURE, SETUP, Cluster, check
@@ -74,13 +74,14 @@ PROCEDURES: list[Procedure] = [
     security.replace_ca, operations.replace_disk, operations.lost_directory, operations.second_cluster, recovery.damaged_data, recovery.cut_log,
     operations.add_and_remove, security.refused_clients, upgrading.add_user_again, operations.alarm, security.regain_access, recovery.recover_keys,
     recovery.restore_one_node, recovery.fixed_jump, recovery.restore_three_nodes, recovery.restore_without_third_node, recovery.restored_twice,
-    recovery.empty_node_started_first, recovery.rewind, recovery.lost_majority, operations.move_nodes, moving.recover_under_etcds_flags,
+    recovery.empty_node_started_first, recovery.rewind, recovery.lost_majority, archives.by_hand, archives.archiver_faults, archives.prune_bucket,
+    archives.erase_value, archives.lose_site, standby.switch_sites, operations.move_nodes, moving.recover_under_etcds_flags,
 ]
 SLOW_PROCEDURES: list[Procedure] = [
     operations.nightly_backup_with_token, operations.tune, operations.claimed_while_blank, operations.cut_link, operations.unmounted_disks,
     operations.old_disk_images, operations.old_majority_returns, security.revoke_node, security.switch_peer_tls, recovery.node_listed_by_mistake,
     recovery.all_nodes_restored, recovery.list_at_first_start, recovery.lost_identity, recovery.restore_with_lead, upgrading.downgrade_by_restore,
-    moving.operate_under_etcds_flags,
+    archives.dead_archiver_after_restarts, standby.lagging_standby, moving.operate_under_etcds_flags,
 ]
 # Only the slow procedures run the commands of these rules.
 SLOW_RULES = {"clusters", "cut_link", "no_leader", "replica_differs"}
@@ -88,7 +89,7 @@ WITH_OLD_BIN: list[Procedure] = [upgrading.downgrade, upgrading.downgrade_by_res
 
 
 def check_all_blocks_ran() -> None:
-    for page in [SECURE, INSTALL, RECOVERY, OPERATIONS, TROUBLESHOOTING, SECURITY, UPGRADING, OLDER_UPGRADES, MOVING]:
+    for page in [SECURE, INSTALL, RECOVERY, ARCHIVES, OPERATIONS, TROUBLESHOOTING, SECURITY, UPGRADING, OLDER_UPGRADES, MOVING]:
         for block in page.blocks_not_taken():
             is_excused = any(block in section.blocks and words in block.code for section, words, _ in NOT_RUN)
             check(is_excused, f"no procedure runs this block of docs/{block.page}, and NOT_RUN lacks it:\n{block.code}")
@@ -112,7 +113,8 @@ def main() -> None:
         chosen = [procedure.__name__ for procedure in WITH_OLD_BIN]
     if unknown := set(chosen) - set(by_name):
         parser.error(f"there is no procedure {unknown.pop()}")
-    need("curl", "etcd", "etcdctl", "nsenter", "openssl", "setpriv", "useradd", BIN / "beachd", BIN / "beachctl", OLD_BIN / "beachd", OLD_BIN / "beachctl")
+    need("curl", "etcd", "etcdctl", "nsenter", "openssl", "rclone", "setpriv", "tc", "useradd")
+    need(BIN / "beachd", BIN / "beachctl", OLD_BIN / "beachd", OLD_BIN / "beachctl")
     isolate("--mount-proc", keeps_users=True)
     os.umask(0o022)
     shutil.rmtree(RUN, ignore_errors=True)

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -67,6 +68,13 @@ class Machine(BridgedHost):
         check(done.returncode != 0 and words in done.stdout, f"on {self.name}, this does not fail with `{words}`:\n{script}\n{done.stdout}")
         return done.stdout
 
+    def kill(self, unit: str) -> None:
+        """Returns before the process has ended."""
+        os.kill(int((self.root / f"run/{unit}.service.pid").read_text()), signal.SIGKILL)
+
+    def wait_for_end(self, unit: str) -> None:
+        wait_for(f"the end of {unit} on {self.name}", lambda: not (self.root / f"run/{unit}.service.pid").exists(), limit_s=30)
+
     def copy_to(self, other: "Machine", *names: str) -> None:
         for name in names:
             (other.home / name).parent.mkdir(exist_ok=True)
@@ -85,8 +93,8 @@ class Node(Machine):
         return replace(script, {f"{NETWORK}.1": self.address}).replace("node-id = 1", f"node-id = {self.number}")
 
     def crash(self) -> None:
-        self.must('kill -KILL "$(cat /run/beachd.service.pid)"')
-        wait_for(f"the end of {self.name}", lambda: not (self.root / "run/beachd.service.pid").exists(), limit_s=30)
+        self.kill("beachd")
+        self.wait_for_end("beachd")
 
     def status(self) -> Any:
         """Empty while the node does not reply."""
@@ -101,10 +109,10 @@ class Node(Machine):
 
 
 def write_archive(version: str, binaries: Path) -> None:
-    programs, units = RUN / version / "bin", RUN / version / "lib/systemd/system"
+    programs, units, deploy = RUN / version / "bin", RUN / version / "lib/systemd/system", ROOT / "scripts/deploy"
     for directory, files in [
-        (programs, [binaries / "beachd", binaries / "beachctl", ROOT / "scripts/deploy/beachd-backup", ROOT / "scripts/lib/systemctl"]),
-        (units, [*(ROOT / "scripts/deploy").glob("*.service"), ROOT / "scripts/deploy/beachd-backup.timer"]),
+        (programs, [binaries / "beachd", binaries / "beachctl", deploy / "beachd-backup", deploy / "beachd-archive-upload", ROOT / "scripts/lib/systemctl"]),
+        (units, [*deploy.glob("*.service"), deploy / "beachd-backup.timer"]),
     ]:
         directory.mkdir(parents=True)
         for file in files:
@@ -152,6 +160,9 @@ class Cluster:
         report = self.admin.attempt("beachctl --json status 2> /dev/null").stdout
         return [node["status"] for node in json.loads(report)["nodes"] if "status" in node]
 
+    def leader(self) -> Node:
+        return wait_for("a leader", lambda: next((node for node in self.nodes if node.status().get("role") == "leader"), None), limit_s=30)
+
     def wait_until_whole(self) -> None:
         def is_whole(status: Any) -> bool:
             voters = [member["incarnation"] for member in status["members"] if member["role"] == "voter"]
@@ -171,8 +182,8 @@ class Cluster:
         """The revision of a new write."""
         return int(json.loads(self.admin.must("beachctl --json put beach shell"))["last_seq"])
 
-    def findings(self) -> list[Any]:
-        return list(json.loads(self.admin.attempt("beachctl --json doctor --window 200ms 2> /dev/null").stdout)["findings"])
+    def findings(self, flags: str = "") -> list[Any]:
+        return list(json.loads(self.admin.attempt(f"beachctl {flags} --json doctor --window 200ms 2> /dev/null").stdout)["findings"])
 
     def remedy(self, cause: str) -> Remedy:
         """Waits until doctor reports this cause, and returns its remedy."""

@@ -5,7 +5,9 @@ import shutil
 
 from ..manual import replace
 from ..secure_cluster import FROM_A_LIST, INSTALL, NETWORK, SECURE, SETUP, Cluster, Node, Remedy, check, wait_for
-from .steps import DATA_DIR, MEMBERS, OPERATIONS, RECOVERY, TROUBLESHOOTING, added_settings, advised, found_own_cluster, rejoin, restart, start_on_empty_disk
+from .steps import (
+    DATA_DIR, MEMBERS, OPERATIONS, RECOVERY, TROUBLESHOOTING, add_backup_user, added_settings, advised, found_own_cluster, rejoin, restart, start_on_empty_disk,
+)
 
 
 def everyday_commands(cluster: Cluster) -> None:
@@ -32,7 +34,7 @@ def everyday_commands(cluster: Cluster) -> None:
 
 def nightly_backup(cluster: Cluster) -> None:
     section, node = RECOVERY["Nightly backups"], cluster.nodes[1]
-    cluster.admin.must(section.block("user add"))
+    add_backup_user(cluster)
     cluster.admin.copy_to(node, "certs/backup.pem", "certs/backup.key")
     node.must(section.block("install -D"))
     node.must(section.block("systemctl"))

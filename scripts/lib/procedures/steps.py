@@ -1,5 +1,6 @@
 """The pages of the manual, and the steps that several procedures share."""
 
+import functools
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,7 +9,7 @@ from ..manual import Page
 from ..secure_cluster import INSTALL, Cluster, Node, Remedy, check
 
 RECOVERY, OPERATIONS, SECURITY = Page("backup-and-recovery.md"), Page("operations.md"), Page("security.md")
-TROUBLESHOOTING = Page("troubleshooting.md")
+ARCHIVES, TROUBLESHOOTING = Page("archives.md"), Page("troubleshooting.md")
 MEMBERS = OPERATIONS["Change the members"]
 FIXED_JUMP = RECOVERY["A fixed jump"]
 DATA_DIR = "/var/lib/beachd"
@@ -23,6 +24,11 @@ def advised(remedy: Remedy, pattern: str) -> str:
     check(match is not None, f"the remedy lacks `{pattern}`: {remedy.text}")
     FOLLOWED_RULES.add(remedy.rule)
     return match[0] if match else ""
+
+
+@functools.cache
+def add_backup_user(cluster: Cluster) -> None:
+    cluster.admin.must(RECOVERY["Nightly backups"].block("user add"))
 
 
 def start_on_empty_disk(node: Node) -> None:
