@@ -69,13 +69,14 @@ RULES_NOT_RUN = {
 }
 
 # The downgrade and the upgrade are first, because the nodes begin with the archive OLD.
+# erase_value precedes the other archives, because the nodes keep their log for a stopped archiver.
 PROCEDURES: list[Procedure] = [
     upgrading.downgrade, upgrading.upgrade, operations.everyday_commands, operations.nightly_backup, security.renew_certificates, security.revoke_certificate,
     security.replace_ca, operations.replace_disk, operations.lost_directory, operations.second_cluster, recovery.damaged_data, recovery.cut_log,
     operations.add_and_remove, security.refused_clients, upgrading.add_user_again, operations.alarm, security.regain_access, recovery.recover_keys,
     recovery.restore_one_node, recovery.fixed_jump, recovery.restore_three_nodes, recovery.restore_without_third_node, recovery.restored_twice,
-    recovery.empty_node_started_first, recovery.rewind, recovery.lost_majority, archives.by_hand, archives.archiver_faults, archives.prune_bucket,
-    archives.erase_value, archives.lose_site, standby.switch_sites, operations.move_nodes, moving.recover_under_etcds_flags,
+    recovery.empty_node_started_first, recovery.rewind, recovery.lost_majority, archives.erase_value, archives.by_hand, archives.archiver_faults,
+    archives.prune_bucket, archives.lose_site, standby.switch_sites, operations.move_nodes, moving.recover_under_etcds_flags,
 ]
 SLOW_PROCEDURES: list[Procedure] = [
     operations.nightly_backup_with_token, operations.tune, operations.claimed_while_blank, operations.cut_link, operations.unmounted_disks,
