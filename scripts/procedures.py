@@ -69,7 +69,7 @@ RULES_NOT_RUN = {
 }
 
 # The downgrade and the upgrade are first, because the nodes begin with the archive OLD.
-# erase_value precedes the other archives, because the nodes keep their log for a stopped archiver.
+# erase_value precedes the other archives, because a stopped archiver would delay it by two minutes.
 PROCEDURES: list[Procedure] = [
     upgrading.downgrade, upgrading.upgrade, operations.everyday_commands, operations.nightly_backup, security.renew_certificates, security.revoke_certificate,
     security.replace_ca, operations.replace_disk, operations.lost_directory, operations.second_cluster, recovery.damaged_data, recovery.cut_log,

@@ -97,7 +97,7 @@ def s3_server() -> Iterator[None]:
 def describe_bucket(cluster: Cluster, machine: Machine) -> None:
     """Steps 1 and 2 of the recipe. Only the admin's machine keeps the password."""
     if not (cluster.admin.home / "vault.password").exists():
-        cluster.admin.must(S3.inline("openssl rand"))
+        cluster.admin.must(S3.inline("(umask 077; openssl rand"))
     cluster.admin.copy_to(machine, "vault.password")
     if not (machine.root / "usr/local/bin/rclone").exists():
         shutil.copy(str(shutil.which("rclone")), machine.root / "usr/local/bin")
@@ -236,12 +236,14 @@ def prune_bucket(cluster: Cluster) -> None:
         machine.must(f"mkdir -p files/{own} files/{other}\n" + "".join(f"touch -d '{days} days ago' files/{file}\n" for file, days in ages.items()))
         machine.must(f"rclone copy files vault:; rm files/*/*; touch files/{newest}")
 
-        # This rclone prints the whole listing, but then fails. Only the first listing has --min-age.
+        # This rclone prints the whole listing, but then fails. Only the first listing has --min-age. The upload must count nevertheless.
         machine.must("mkdir failing")
         for listing in ['*--min-age*', f'"lsf --files-only --use-server-modtime vault:{own}"']:
             (machine.home / "failing/rclone").write_text(f'#!/bin/sh\n/usr/local/bin/rclone "$@"\ncase "$*" in {listing}) echo broken >&2; exit 1 ;; esac\n')
-            machine.must_fail(f"chmod +x failing/rclone; PATH=$PWD/failing:$PATH {upload(newest)}", "broken")
-            check_bucket([*ages, newest])
+            output = machine.must(f"chmod +x failing/rclone; PATH=$PWD/failing:$PATH {upload(newest)}")
+            check("cannot remove the old chains" in output, f"the script does not warn of the failed listing: {output}")
+        machine.must_fail(f"PATH=$PWD/failing:$PATH beachd-archive-upload vault: --erase-before files/{newest}", "broken")
+        check_bucket([*ages, newest])
 
         machine.must(upload(newest))
         check_bucket([*needed, *foreign, newest])
