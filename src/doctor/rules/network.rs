@@ -95,11 +95,28 @@ pub(super) fn bad_links(survey: &Survey) -> Vec<Finding> {
     slow.retain(|_, it| it.round_trip_us >= slow_us);
 
     let mut found = Vec::new();
+    let silence = |it: &Link| format!("no reply for {} s", it.cut_ms.unwrap_or(0) / 1_000);
+    let todo = "check the routes and firewalls for the peer port, in both directions. beachctl status --json shows the last error of each link";
+    let learners = Vec::from_iter(super::learners_of(survey).map(|learner| learner.node));
+    let (of_learners, cut): (Links, Links) =
+        cut.into_iter().partition(|(ends, _)| ends.iter().any(|node| learners.contains(node)));
     if let Some((nodes, place)) = locate(&cut) {
+        let what = format!("the network {place} is cut");
         found.push(
-            finding("cut_link", Level::Now, &nodes, format!("the network {place} is cut"))
-                .seen(list(&cut, |it| format!("no reply for {} s", it.cut_ms.unwrap_or(0) / 1_000)))
-                .todo("check the routes and firewalls for the peer port, in both directions. beachctl status --json shows the last error of each link"),
+            finding("cut_link", Level::Now, &nodes, what).seen(list(&cut, silence)).todo(todo),
+        );
+    }
+    // No write waits for a learner, so the entries can fill its link, and delay the pulses.
+    if let Some((nodes, place)) = locate(&of_learners) {
+        found.push(
+            finding(
+                "cut_link",
+                Level::Soon,
+                &nodes,
+                format!("the network {place} is cut or saturated"),
+            )
+            .seen(list(&of_learners, silence))
+            .todo(format!("compare its bandwidth with the rate of the writes, and {todo}")),
         );
     }
     if let Some((nodes, place)) = locate(&lossy) {

@@ -218,6 +218,51 @@ fn full_disk_without_inodes_is_told_as_that() {
     assert!(found.what.contains("no inodes") && found.todo.contains("small"), "{found:?}");
 }
 
+#[test]
+fn late_archive_is_urgent_if_the_leader_says_so() {
+    let archive = |late| {
+        json!({"expected": true, "late": late, "index": 5, "lag_entries": 1200, "lag_ms": 45_000,
+               "silent_ms": 44_000})
+    };
+    let mut survey = healthy();
+    on_all(&mut survey, |a| a.status["archive"] = archive(false));
+    on(&mut survey, 2, |a| a.status["archive"] = archive(true));
+    assert_eq!(rules::diagnose(&survey), []);
+
+    on(&mut survey, 1, |a| a.status["archive"] = archive(true));
+    let found = one(&survey);
+    assert_eq!((found.rule, found.level), ("archive_late", Level::Now));
+    assert!(found.seen.contains("would lose 1,200 log entries, from the last 45"), "{found:?}");
+}
+
+#[test]
+fn running_archiver_should_be_expected() {
+    let mut survey = healthy();
+    on_all(&mut survey, |a| a.status["archive"] = json!({"expected": false, "late": false}));
+    on(&mut survey, 1, |a| a.status["archive"]["expected"] = true.into());
+    assert_eq!((one(&survey).rule, one(&survey).nodes), ("archive_unexpected", vec![2, 3]));
+
+    // An archiver that was only tried leaves no finding.
+    on_all(&mut survey, |a| a.status["archive"] = json!({"expected": false, "late": true}));
+    assert_eq!(rules::diagnose(&survey), []);
+}
+
+#[test]
+fn standby_is_not_promoted_and_may_lag() {
+    let mut survey = healthy();
+    on_all(&mut survey, |a| a.members["members"][2]["role"] = "learner".into());
+    on_all(&mut survey, |a| a.status["members"][2]["role"] = "learner".into());
+    let about_it = |survey: &Survey| {
+        let found = rules::diagnose(survey).into_iter();
+        Vec::from_iter(found.filter(|f| f.nodes == [3]).map(|f| f.rule))
+    };
+    assert_eq!(about_it(&survey), ["learner"]);
+    on(&mut survey, 3, |a| a.status["standby"] = true.into());
+    assert_eq!(about_it(&survey), [""; 0]);
+    on(&mut survey, 3, |a| a.status["age_ms"] = 31_000.into());
+    assert_eq!(about_it(&survey), ["standby_lag"]);
+}
+
 /// A learner that is down is reported.
 #[test]
 fn a_learner_that_is_down_is_told() {
@@ -326,6 +371,17 @@ fn unanswered() -> Survey {
         });
     }
     survey
+}
+
+#[test]
+fn silent_link_of_a_learner_is_not_urgent() {
+    let mut survey = unanswered();
+    let level = |survey: &Survey| {
+        rules::diagnose(survey).iter().find(|it| it.rule == "cut_link").map(|it| it.level)
+    };
+    assert_eq!(level(&survey), Some(Level::Now));
+    on_all(&mut survey, |a| a.members["members"][2]["role"] = "learner".into());
+    assert_eq!(level(&survey), Some(Level::Soon));
 }
 
 #[test]
