@@ -3,7 +3,6 @@
 use super::keys::{Access, Branches, Keys, Span};
 use super::record::Request;
 use beachdb_base::access::{AccessEntry, SERVER_USER};
-use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::{BatchRef, prefix_end};
 use beachdb_proto::{AdminRequest, ClientFilter, Command, LeaseRequest, Operation};
 use beachdb_proto::{RegionRequest, ScanRange, text};
@@ -17,7 +16,7 @@ pub fn action(command: &Command<'_>, kinds: &[Access]) -> Option<Request> {
         Operation::Lease(LeaseRequest::Revoke(id)) => {
             Some(Request::new("revoke_lease", id.to_string()))
         }
-        Operation::Backup(BackupRead::Begin) => Some(Request::new("backup", "")),
+        Operation::Backup(read) if read.begins() => Some(Request::new("backup", "")),
         Operation::Admin(admin) => Some(of_admin(admin)),
         Operation::Change(change) => match &**change {
             Ok(AccessEntry::Change(change)) => Some(Request::new("access", change.to_string())),

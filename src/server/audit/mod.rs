@@ -14,7 +14,7 @@
 //! - A record never holds a value, a token, or a name that may be a token.
 //! - A loop never waits for the file. The queue is bounded, and every dropped line is counted.
 //! - Refusals are aggregated, and dropped before other lines. Those of unauthenticated clients
-//!   take at most a quarter of a file, so they cannot rotate other lines away.
+//!   get a quarter of a file, and another each week, so they cannot soon rotate other lines away.
 
 mod auditor;
 mod describe;

@@ -156,12 +156,16 @@ fn unauthenticated_clients_cannot_rotate_the_file() {
     }
     writer.write(&[record(1, Some("app"), Access::Read, b"denied", REFUSED)], 0, false);
 
-    let lines = lines(&path);
-    let [first, refusals @ .., denied, dropped] = &lines[..] else { panic!("{lines:?}") };
+    let all = lines(&path);
+    let [first, refusals @ .., denied, dropped] = &all[..] else { panic!("{all:?}") };
     assert_eq!([&first["keys"][0]["key"], &denied["keys"][0]["key"]], ["first", "denied"]);
     assert_eq!(dropped["refusals"], 5_000 - refusals.len());
     assert_eq!(queue.dropped().refusals as usize, 5_000 - refusals.len());
     assert!(std::fs::metadata(&path).unwrap().len() < 17 << 10);
+
+    // The share is renewed with time.
+    writer.write(&[record(9, None, Access::Read, b"late", REFUSED)], 48 * 3_600_000, false);
+    assert_eq!(lines(&path)[all.len()]["keys"][0]["key"], "late");
 }
 
 #[test]

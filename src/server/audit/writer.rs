@@ -23,6 +23,8 @@ const TICK: Duration = Duration::from_secs(1);
 const PERIOD_NS: u64 = 10_000_000_000;
 /// The longest time that the start waits for the file, and that the end waits for the last lines.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// The share of unauthenticated clients is renewed in this time, so new attempts still appear.
+const FORGIVEN_HOURS: u64 = 7 * 24;
 /// The text that is written with one system call.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -93,8 +95,11 @@ pub(super) struct Writer {
     max_bytes: u64,
     /// `None` if it could not be opened. Each write then tries again.
     file: Option<PrivateLog>,
-    /// The bytes that the refusals of unauthenticated clients take in this file.
+    /// The bytes that the refusals of unauthenticated clients take in this file, less what time has
+    /// forgiven.
     unauthenticated_bytes: u64,
+    /// The hour of the last write, since 1970.
+    hour: u64,
     /// Whole lines that are not written yet, and their numbers.
     chunk: String,
     chunk_lines: Dropped,
@@ -114,6 +119,7 @@ impl Writer {
             max_bytes,
             file: None,
             unauthenticated_bytes: 0,
+            hour: 0,
             chunk: String::new(),
             chunk_lines: Dropped::default(),
             reported: Dropped::default(),
@@ -170,7 +176,10 @@ impl Writer {
         // Another program may have shortened the file, or a SIGHUP has closed it.
         let opened = self.open().and_then(|file| file.measure());
         let len = self.note_result(opened).unwrap_or(0);
-        self.unauthenticated_bytes = self.unauthenticated_bytes.min(len);
+        let hour = unix_ms / 3_600_000;
+        let hours = hour.saturating_sub(std::mem::replace(&mut self.hour, hour));
+        let forgiven = hours.saturating_mul(self.max_bytes / 4 / FORGIVEN_HOURS);
+        self.unauthenticated_bytes = self.unauthenticated_bytes.saturating_sub(forgiven).min(len);
 
         let mut has_lines = false;
         for record in records {
