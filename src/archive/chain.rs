@@ -34,12 +34,14 @@ pub struct Chain {
     pub members: (LogIndex, Membership),
     /// The times that leaders have logged in the pieces.
     marks: Vec<TimeMark>,
+    /// The times of the pieces.
+    ends: Vec<TimeMark>,
 }
 
 impl Chain {
     fn of(base: Base) -> Self {
         let (end, members) = (base.position, base.section.head.members.clone());
-        Self { base, pieces: Vec::new(), end, members, marks: Vec::new() }
+        Self { base, pieces: Vec::new(), end, members, marks: Vec::new(), ends: Vec::new() }
     }
 
     /// The revisions and times that it can restore.
@@ -197,7 +199,7 @@ impl Archive {
                 Moment::Revision(seq) if seq <= chain.end.revision => {
                     return Ok(Route::Replay(chain, Choice { seq, note: None }));
                 }
-                // Without a gap, nothing has changed between the last piece and this time.
+                // An archiver writes no piece while nothing changes.
                 Moment::Time(ms) if ms <= chain.end.unix_ms || !self.has_gap_after(&chain) => {
                     let choice = timeline(&bases, &chain, ms).choose(moment);
                     return Ok(Route::Replay(chain, choice.map_err(|why| self.refusal(why))?));
@@ -256,6 +258,7 @@ impl Archive {
                 chain.pieces.push(name);
                 chain.end = added.end;
                 chain.marks.extend(added.marks);
+                chain.ends.push(mark_of(added.end));
                 chain.members = added.members.unwrap_or(chain.members);
                 last_piece = None;
             }
@@ -337,9 +340,12 @@ pub fn describe(end: Position) -> String {
     )
 }
 
+const fn mark_of(position: Position) -> TimeMark {
+    TimeMark { seq: position.revision.0, unix_ms: position.unix_ms }
+}
+
 /// The times of a chain whose base is not later than `unix_ms`.
 fn timeline(bases: &[Base], chain: &Chain, unix_ms: u64) -> TimelineView {
-    let mark_of = |it: Position| TimeMark { seq: it.revision.0, unix_ms: it.unix_ms };
     let start = chain.base.position;
 
     // An older base with a later time shows that a clock was wrong. The view then refuses.
@@ -347,16 +353,25 @@ fn timeline(bases: &[Base], chain: &Chain, unix_ms: u64) -> TimelineView {
     let disputed = older.filter(|it| it.unix_ms > unix_ms.saturating_add(MARK_DELAY_MS));
     let mut marks: Vec<TimeMark> = disputed.chain([start]).map(mark_of).collect();
 
-    // The leader has not logged the time of the last changes yet, so the last piece dates them.
+    // A piece dates its changes if no leader has done that in time. Old clusters and leaders with a
+    // full disk log no times.
+    let mut logged = chain.marks.iter().peekable();
     let mut last = mark_of(start);
-    for mark in &chain.marks {
-        if mark.seq > last.seq {
-            last = *mark;
-            marks.push(last);
+    let mut add = |mark: TimeMark, is_logged: bool| {
+        if mark.seq > last.seq && (is_logged || mark.unix_ms >= last.unix_ms) {
+            last = mark;
+            marks.push(mark);
+        }
+    };
+    for end in &chain.ends {
+        while let Some(mark) = logged.next_if(|mark| mark.seq < end.seq) {
+            add(*mark, true);
+        }
+        if logged.peek().is_none_or(|next| next.unix_ms > end.unix_ms.saturating_add(MARK_DELAY_MS))
+        {
+            add(*end, false);
         }
     }
-    if chain.end.revision.0 > last.seq && chain.end.unix_ms >= last.unix_ms {
-        marks.push(mark_of(chain.end));
-    }
+    logged.for_each(|mark| add(*mark, true));
     TimelineView { marks, ..TimelineView::default() }
 }

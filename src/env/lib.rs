@@ -139,8 +139,8 @@ pub trait Disk: Send + Sync {
     /// Opens a file. The name of a new file is durable only after [`Disk::sync_dir`] of its
     /// directory.
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>>;
-    /// Opens a pipe, which can be read only once. The path `-` is the standard input. Returns `None`
-    /// for any other path.
+    /// Opens a pipe, which can be read only once. The path `-` is the standard input. Returns
+    /// `None` for any other path.
     fn open_pipe(&self, _path: &Path) -> Option<io::Result<Box<dyn io::Read>>> {
         None
     }

@@ -2,6 +2,7 @@
 //! not at all: what only shows when they work together. Long runs with every fault are the
 //! simulator's (`tools`).
 
+mod archive;
 mod breakdown;
 mod conditions;
 mod drain;

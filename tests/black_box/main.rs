@@ -10,6 +10,7 @@
 )]
 
 mod addresses;
+mod archive;
 mod audit;
 mod backlog;
 mod bad_data;

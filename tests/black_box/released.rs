@@ -1,6 +1,7 @@
 //! Data directories of released versions, as `tests/released/make.sh` made them: today's programs
 //! find every key and value in them, know their users, and write on.
 
+mod archive;
 mod closed;
 mod embedded;
 mod fleet;

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 use testkit::client;
-use testkit::{Beachd, Daemon, Ran, beachctl, beachd_program, program};
+use testkit::{Beachd, Daemon, Ran, beachctl, beachd};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -20,9 +20,7 @@ fn ctl(at: &impl ToString, args: &[&str]) -> Ran {
 }
 
 fn verify(file: &str) -> Ran {
-    let output = program(beachd_program()).args(["verify", file]).output().unwrap();
-    let [stdout, stderr] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    Ran { code: output.status.code(), stdout, stderr }
+    beachd(&["verify", file], b"")
 }
 
 fn path_in(dir: &Path, name: &str) -> String {

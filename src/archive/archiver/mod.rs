@@ -36,6 +36,7 @@ use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term, checksum, planted};
 use beachdb_env::Clock;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The time between two pieces.
@@ -81,6 +82,8 @@ pub enum Event {
     Gap(LogIndex),
     /// The folder lacks a file before this entry, so it needs a new base.
     FileMissing(LogIndex),
+    /// A file of the newest chain is damaged, so it counts as missing.
+    Damaged(FileName),
     /// This base is stored.
     Base(Position),
     /// The files before this base are removed.
@@ -119,6 +122,10 @@ struct Progress {
     gap_since: Option<Nanos>,
     next_listing: Nanos,
     base_retries: Backoff,
+    /// The files that a restore cannot use; `None` until the newest chain was checked.
+    damaged: Option<BTreeSet<FileName>>,
+    /// An earlier run has left only a base, so nothing shows that the log continues its history.
+    is_unproven: bool,
 }
 
 impl Progress {
@@ -137,6 +144,14 @@ impl Progress {
     fn advance(&mut self, tail: Tail) {
         (self.tail, self.complete) = (Some(tail), tail.index);
         (self.deferred_since, self.gap_since) = (None, None);
+    }
+
+    /// This archiver has written the file, which may replace a damaged one.
+    fn add_new_file(&mut self, name: FileName) {
+        if let Some(damaged) = &mut self.damaged {
+            damaged.remove(&name);
+        }
+        self.add_file(name);
     }
 
     fn add_file(&mut self, name: FileName) {
@@ -186,6 +201,8 @@ impl Archiver {
             gap_since: None,
             next_listing: Nanos::ZERO,
             base_retries: BASE_RETRIES,
+            damaged: None,
+            is_unproven: false,
         });
         let archiver = Self { folder, members, clock, options, progress };
         archiver.folder.tidy()?;
@@ -221,7 +238,9 @@ impl Archiver {
     /// Moves the tail to the folder's last intact file. Returns whether it has advanced.
     fn resume(&self) -> Result<bool, ArchiveError> {
         let listing = self.folder.list()?;
-        let Some(end) = listing.0.keys().rev().find_map(|name| self.end_of(*name).ok()) else {
+        let piece = listing.pieces().rev().find_map(|name| self.end_of(name).ok());
+        let base = listing.bases().rev().find_map(|name| self.end_of(name).ok());
+        let Some(end) = base.into_iter().chain(piece).max_by_key(|end| end.index) else {
             return Ok(false);
         };
 
@@ -230,6 +249,7 @@ impl Archiver {
             return Ok(false);
         }
         progress.advance(end);
+        progress.is_unproven = end.content.is_none();
         progress.unbroken_after = listing.unbroken_after(end.index);
         listing.0.keys().for_each(|name| progress.add_file(*name));
         Ok(true)
@@ -357,7 +377,7 @@ impl Archiver {
         }
         let mut progress = self.progress();
         progress.advance(Tail { index: end.index, revision: end.revision, content: Some(content) });
-        progress.add_file(name);
+        progress.add_new_file(name);
         Ok(())
     }
 
@@ -433,7 +453,8 @@ impl Archiver {
         // 1. The tail is read first, so the listing has all files up to it.
         let tail = self.progress().tail;
         self.folder.tidy()?;
-        let listing = self.folder.list()?;
+        let all = self.folder.list()?;
+        let listing = self.without_damage(&all, on_event);
         let bases: Vec<Base> = listing.bases().filter_map(|it| self.folder.base(it).ok()).collect();
         let newest = bases.last();
         let unbroken_after = tail.map(|tail| listing.unbroken_after(tail.index));
@@ -452,12 +473,13 @@ impl Archiver {
         // 2. Old chains go first, because the base may need their space. Times are those of the
         //    cluster, like the times in the files.
         let (address, state) = self.members()?.swap_remove(0);
-        let removal = self.remove_old_chains(&listing, &bases, state.applied.unix_ms, on_event);
+        let removal = self.remove_old_chains(&all, &bases, state.applied.unix_ms, on_event);
 
         // 3. A base is due if a restore could not reach the tail, or would take long.
         let is_due = match (newest, unbroken_after) {
             (Some(base), Some(after)) if base.position.index >= after => {
                 self.is_outdated(base.position, &listing, state.applied)
+                    || (self.progress().is_unproven && state.applied.index > base.position.index)
             }
             _ => true,
         };
@@ -465,6 +487,28 @@ impl Archiver {
             on_event(Event::Base(self.take_base(link, &address).await?));
         }
         removal.map(|()| listing.0.len())
+    }
+
+    /// The first call reads the newest chain, which an earlier run has written.
+    fn without_damage(&self, all: &Listing, on_event: &mut impl FnMut(Event)) -> Listing {
+        if self.progress().damaged.is_none() {
+            let mut damaged = BTreeSet::new();
+            for name in all.0.keys().rev() {
+                match self.folder.check(*name) {
+                    Ok(()) if name.is_base() => break,
+                    Ok(()) => {}
+                    Err(_) => damaged.extend([*name]),
+                }
+            }
+            damaged.iter().for_each(|name| on_event(Event::Damaged(*name)));
+            self.progress().damaged = Some(damaged);
+        }
+
+        let mut intact = all.clone();
+        for name in self.progress().damaged.iter().flatten() {
+            intact.0.remove(name);
+        }
+        intact
     }
 
     fn is_outdated(&self, base: Position, listing: &Listing, now: Position) -> bool {
@@ -527,7 +571,9 @@ impl Archiver {
         }
         writer.finish().map_err(|error| self.folder.error(name, error))?.publish()?;
 
-        self.progress().add_file(name);
+        let mut progress = self.progress();
+        progress.add_new_file(name);
+        progress.is_unproven = false;
         Ok(position)
     }
 

@@ -35,6 +35,7 @@ fn a_survivor_serves_all_that_was_committed_and_members_are_added_again() {
     assert!(!cluster.node(survivor).is_ready(), "one of three is no quorum");
     cluster.crash(survivor, CrashKind::Process);
     let (plan, _) = cluster.recover(survivor, 5).unwrap();
+    assert!(plan.applied.0 < plan.committed && plan.committed < plan.last.0, "{plan:?}");
     let forgotten: Vec<u64> = plan.others.members().map(|m| m.replica.node.0).collect();
     assert_eq!((forgotten, plan.role), (lost.clone(), Some(MemberRole::Voter)));
     cluster.restart(survivor);

@@ -125,7 +125,16 @@ impl<'a> ArchiveSource<'a> {
     }
 
     fn route_to(&mut self, moment: Moment) -> Result<Route, RestoreError> {
-        self.archive.route_to(moment).map_err(|error| self.refuse(error))
+        let route = self.archive.route_to(moment).map_err(|error| self.refuse(error))?;
+        if let (Moment::Time(ms), Route::Replay(chain, _)) = (moment, &route)
+            && ms > chain.end.unix_ms
+        {
+            self.warnings.push(format!(
+                "--at is after {}. If the archiver had stopped, later changes are missing",
+                describe(chain.end)
+            ));
+        }
+        Ok(route)
     }
 
     fn note_damage(&mut self) {
@@ -317,7 +326,8 @@ impl Player<'_> {
 
             // Each operation of a batch has a revision of its own, but the batch is atomic.
             let has_passed = self.replay.machine().last_seq() > choice.seq;
-            if has_passed && BatchRef::of_valid(&entry.payload).len() > 1 {
+            let operations = BatchRef::of_valid(&entry.payload).len() as u64;
+            if has_passed && choice.seq.0 < before.0 + operations {
                 let note =
                     format!("using revision {before}, because {} is inside a batch", choice.seq);
                 return Ok(Choice { seq: before, note: Some(note) });

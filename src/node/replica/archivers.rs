@@ -18,7 +18,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 const SILENCE_NS: u64 = 10 * SECOND_NS;
 /// An archive is late with this lag. A new base or a slow upload may take less.
 const LATE_NS: u64 = 30 * SECOND_NS;
-/// A silent archiver is forgotten after this time, unless it is the last one of an expected archive.
+/// A silent archiver is forgotten after this time, except the last one of an expected archive.
 const FORGET_NS: u64 = 3_600 * SECOND_NS;
 /// The report of a further archive replaces the oldest report.
 const MAX_ARCHIVES: usize = 8;

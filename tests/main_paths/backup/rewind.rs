@@ -4,7 +4,7 @@ use super::{HOUR, add_user, client, ctl_as, entries, keys_of, path_in, restore};
 use beachdb::client::Client;
 use beachdb_base::txn::{Entry, OpResult, Txn, TxnOp};
 use beachdb_base::{LeaseId, SequenceNumber};
-use testkit::{Beachd, Daemon, refused, wait_until};
+use testkit::{Archiver, Beachd, Daemon, refused, wait_until};
 
 /// The keys below `app/`, with their versions and leases.
 fn versions(client: &mut Client) -> Vec<Entry> {
@@ -36,7 +36,10 @@ struct Mistake {
 
 impl Mistake {
     fn make() -> Self {
-        let source = Beachd::start();
+        Self::make_at(Beachd::start())
+    }
+
+    fn make_at(source: Beachd) -> Self {
         let mut old = client(&source.listen);
         let [living, ended] = [(); 2].map(|()| old.grant_lease(HOUR).unwrap().id);
         for value in [b"1", b"2", b"3"] {
@@ -106,6 +109,15 @@ fn checkpoint_is_rewound() {
     let dir = path_in(mistake.source.scratch(), "monday");
     mistake.source.ctl(&["checkpoint", &dir]).ok();
     mistake.undo(&dir).assert_well();
+}
+
+/// Guarantee: B18
+#[test]
+fn archive_is_rewound() {
+    let source = Beachd::start();
+    let archiver = Archiver::start(&[&source.listen], &source.scratch().join("archive"), &[]);
+    let mistake = Mistake::make_at(source);
+    mistake.undo(&archiver.stop()).assert_well();
 }
 
 #[test]

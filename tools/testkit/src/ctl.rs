@@ -1,6 +1,6 @@
 //! Runs the real `beachctl`, and [`Beachd`], a single node to run it against.
 
-use crate::{Daemon, beachctl_program, program, reserve_address};
+use crate::{Daemon, beachctl_program, beachd_program, program, reserve_address};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -34,20 +34,29 @@ impl Ran {
 
 /// Runs `beachctl` with exactly these arguments and this input.
 pub fn beachctl(args: &[&str], input: &[u8]) -> Ran {
-    let mut child = program(beachctl_program())
+    run(beachctl_program(), args, input)
+}
+
+/// The same for a subcommand of `beachd` that ends by itself.
+pub fn beachd(args: &[&str], input: &[u8]) -> Ran {
+    run(beachd_program(), args, input)
+}
+
+fn run(path: &Path, args: &[&str], input: &[u8]) -> Ran {
+    let mut child = program(path)
         .args(args)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("beachctl starts");
+        .expect("it starts");
     let mut stdin = child.stdin.take().expect("piped");
     let input = input.to_vec();
     let writer = std::thread::spawn(move || {
         // It need not read its input to the end.
         drop(stdin.write_all(&input));
     });
-    let output = child.wait_with_output().expect("beachctl ends");
+    let output = child.wait_with_output().expect("it ends");
     writer.join().expect("writer");
     Ran {
         code: output.status.code(),

@@ -11,6 +11,7 @@
 //! that, the test calls [`skip()`] or [`or_skip`].
 #![expect(clippy::disallowed_methods, reason = "tests use the file system, clocks, and threads")]
 
+mod archiver;
 #[cfg(feature = "certificates")]
 pub mod certificates;
 pub mod cgroup;
@@ -32,7 +33,8 @@ pub mod strace;
 mod wait;
 mod wire;
 
-pub use ctl::{Beachd, Ran, beachctl};
+pub use archiver::Archiver;
+pub use ctl::{Beachd, Ran, beachctl, beachd};
 pub use daemon::{
     Daemon, assert_log_shape, command, command_of, place_settings, ready_field, refused,
 };

@@ -39,6 +39,8 @@ use std::time::{Duration, Instant};
 const HOUR_MS: u64 = 3_600_000;
 /// The pause of a thread that has nothing to do.
 const IDLE: Duration = Duration::from_millis(100);
+/// After a signal, the command of `--after` may continue for this long.
+const LAST_UPLOADS: Duration = Duration::from_secs(10);
 /// The file with the number that identifies an archive in reports.
 const ID_FILE: &str = ".id";
 
@@ -152,14 +154,26 @@ pub(super) fn run(session: &mut Session, args: &Backup) -> Result<(), Failure> {
         let pause = due.checked_duration_since(Instant::now()).unwrap_or(IDLE).min(IDLE);
         if signals.wait(pause).is_some() {
             drop(signals);
-            if let Some(archiver) = shared.archiver()
-                && let Err(error) = block_on(archiver.copy_piece(&mut link))
-            {
-                complaints.add(&error.to_string());
+            if let Some(archiver) = shared.archiver() {
+                if let Err(error) = block_on(archiver.copy_piece(&mut link)) {
+                    complaints.add(&error.to_string());
+                }
+                wait_for_uploads(&archiver);
             }
             *shared.current.lock().expect("no holder panics") = None;
             return Ok(());
         }
+    }
+}
+
+/// Gives the command of `--after` a moment for the last files.
+fn wait_for_uploads(archiver: &Archiver) {
+    let deadline = Instant::now() + LAST_UPLOADS;
+    while archiver.with_uploads(|it| it.next_piece().or(it.next_base())).flatten().is_some() {
+        if Instant::now() >= deadline {
+            return eprintln!("beachctl: --after has not finished; the next run will continue");
+        }
+        thread::sleep(IDLE);
     }
 }
 
@@ -288,6 +302,9 @@ fn show(out: Output, archiver: &Archiver, event: Event) {
                 "beachctl: the archive has a gap, because the file with entry {before} is missing; \
                  taking a new base"
             );
+        }
+        Event::Damaged(name) => {
+            return eprintln!("beachctl: {} is damaged, so it counts as missing", path(name));
         }
         Event::Split => return,
     };

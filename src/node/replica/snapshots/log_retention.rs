@@ -8,12 +8,12 @@
 //!    up.
 //! 4. The entries that an [archiver](crate::replica::archivers) has not stored yet.
 //!
-//! The second and third kinds have a byte limit. It rises to the size of a snapshot while as many bytes are
-//! free. With less, a follower that takes long to receive a large database would need one snapshot
-//! after another. A follower that is too slow even for this limit gets a snapshot, so it never
-//! fills the leader's disk.
+//! The second and third kinds have a byte limit. It rises to the size of a snapshot while as many
+//! bytes are free. With less, a follower that takes long to receive a large database would need one
+//! snapshot after another. A follower that is too slow even for this limit gets a snapshot, so it
+//! never fills the leader's disk.
 //!
-//! The entries for archivers have the same limit, but take at most a third of the space for puts.
+//! The entries for archivers have the same limit, but at most half of the free space for puts.
 //! An archiver that needs more gets a gap, and takes a new base.
 //!
 //! While disk space is low and the log has several segments, the tail is kept only for followers
@@ -22,8 +22,8 @@
 //! a snapshot.
 //!
 //! An operator's compaction of all keys *purges* the log, because old entries contain overwritten
-//! values. A purge removes the tail, but it waits for the entries that followers and archivers
-//! need.
+//! values. A purge removes the tail, but it waits for the entries that followers need. It waits
+//! two minutes for those of an archiver.
 //!
 //! The node tries to release the log after every flush. A node that accepts no puts may have
 //! nothing to flush. So it also tries when the lagging followers have caught up, when another node
@@ -49,6 +49,8 @@ const HOLD_TIMEOUTS: u64 = 60;
 const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 20);
 /// The time between two releases while entries are kept only for an archiver.
 const ARCHIVE_REVIEW_NS: u64 = 1_000_000_000;
+/// A working archiver needs less time for any entry, even for one that only advances a clock.
+const PURGE_WAIT_NS: u64 = 120_000_000_000;
 
 /// The log entries that are kept for followers and archivers.
 #[derive(Debug, Default)]
@@ -59,6 +61,8 @@ pub(crate) struct LogRetention {
     kept_to: Option<LogIndex>,
     /// The last entry of the latest purge.
     purge_to: LogIndex,
+    /// The last entry of the oldest purge that waits for an archiver, and since when it waits.
+    waiting_purge: Option<(LogIndex, Nanos)>,
     /// The time of the last release, if it has kept entries only for an archiver.
     kept_for_archive: Option<Nanos>,
 }
@@ -206,11 +210,24 @@ impl LogRetention {
         let to = held.unwrap_or(to);
 
         // Keep more for an archiver, but never at the expense of writes.
-        let archive_bytes = most_bytes.min(space.space_for_puts(core) / 2);
+        let archived = archived.map(|archived| self.limit_by_purge(step.now, archived));
+        let free = space.space_for_puts(core).min(space.free_bytes().unwrap_or(u64::MAX));
+        let archive_bytes = most_bytes.min(free / 2);
         let archived =
             archived.filter(|it| *it < to && !space.is_short() && is_within(*it, archive_bytes));
         self.kept_for_archive = archived.map(|_| step.now);
         Self::release_through(core, step, archived.unwrap_or(to));
+    }
+
+    /// The entry after which an archiver's entries are kept. A purge waits only for a limited time,
+    /// because a dead archiver must not keep an erased value on the disk.
+    fn limit_by_purge(&mut self, now: Nanos, archived: LogIndex) -> LogIndex {
+        self.waiting_purge.take_if(|(to, _)| archived >= *to);
+        if archived >= self.purge_to {
+            return archived;
+        }
+        let (to, since) = *self.waiting_purge.get_or_insert((self.purge_to, now));
+        if now.since(since) < PURGE_WAIT_NS { archived } else { to }
     }
 
     /// Whether the kept entries are no longer needed: all followers have them, or have a different

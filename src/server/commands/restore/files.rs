@@ -43,7 +43,7 @@ impl Progress {
     }
 }
 
-/// A file that reports how much of it was read. A snapshot of etcd is read twice: first to check it.
+/// A file that reports how much of it was read. etcd's snapshots are read twice, first for a check.
 struct Reported {
     file: Arc<dyn File>,
     len: u64,

@@ -167,7 +167,7 @@ impl Process {
             }
             Event::Removed(_) => history.marks.add(REMOVED, 1),
             Event::Base(_) => {}
-            Event::FileMissing(_) | Event::Split => {
+            Event::FileMissing(_) | Event::Damaged(_) | Event::Split => {
                 history.judge(broken("archive-is-unbroken", format!("without a cause: {event:?}")));
             }
         }

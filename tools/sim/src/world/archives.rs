@@ -4,7 +4,7 @@
 //! | Rule | What it checks |
 //! |---|---|
 //! | `archive-catches-up` | Without faults, the archive gets every committed entry |
-//! | `archive-is-unbroken` | After a power loss, it has what it has reported, and only reported gaps |
+//! | `archive-is-unbroken` | After a power loss, it has all reported entries, and no other gaps |
 //! | `archive-restores-the-model` | The newest state and random revisions equal the model |
 
 use super::World;

@@ -4,6 +4,7 @@
 use super::*;
 use crate::test_requests::{txn_request, write_request};
 use beachdb_base::SequenceNumber;
+use beachdb_base::archive::ArchiveRead;
 use beachdb_base::backup::BackupRead;
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{CompareIs, CompareTarget};
@@ -162,7 +163,14 @@ fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_a
 /// Guarantee: U9
 #[test]
 fn backup_needs_its_own_grant_and_all_keys() {
-    let key = BackupRead::Begin.key();
+    use BackupRead::{Begin, BeginBase, BeginKeys, NextKeys, Part};
+    let (uid, from, through) = Default::default();
+    let of_archives =
+        [ArchiveRead::Report(Default::default()), ArchiveRead::Entries { uid, from, through }];
+    let of_backups = [Begin, BeginBase, BeginKeys, NextKeys, Part(0)].map(BackupRead::key);
+    let steps = [&of_backups[..], &of_archives.map(ArchiveRead::key)].concat();
+
+    let key = Begin.key();
     let both = Rights { read: true, write: true };
     for (grants, allowed) in [
         (&[(&b""[..], READ), (&key[..], READ)][..], true),
@@ -171,8 +179,8 @@ fn backup_needs_its_own_grant_and_all_keys() {
         (&[(b"", READ), (&key, WRITE)], false),
         (&[(b"r/", READ), (&key, READ)], false),
     ] {
-        for step in [BackupRead::Begin, BackupRead::Part(0)] {
-            let request = Request::Get { key: &step.key(), snapshot: SequenceNumber::ZERO };
+        for key in &steps {
+            let request = Request::Get { key, snapshot: SequenceNumber::ZERO };
             assert_eq!(is_allowed(&user(false, grants), &request), allowed, "{grants:?}");
         }
     }

@@ -1,0 +1,295 @@
+//! Which files an archiver writes and removes, and what it reports.
+
+use super::*;
+use beachdb_base::lease::{LeaseChange, Renewals};
+use beachdb_env::Disk;
+use beachdb_env::sim::CrashKind;
+
+fn archived(process: &Process) -> u64 {
+    process.archiver.report().archived.0
+}
+
+#[test]
+fn writes_a_piece_for_each_second_with_changes() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    for writes in [5, 0, 0, 1] {
+        assert_eq!(cluster.archive_writes(&process, writes), []);
+    }
+    assert_eq!(cluster.files(), [base(1), piece(2, 6), piece(7, 7)]);
+    assert_eq!(archived(&process), 7);
+}
+
+#[test]
+fn reported_entries_survive_a_power_loss() {
+    for change in 0..40 {
+        let mut cluster = Cluster::new();
+        let process = cluster.open(None, None);
+        cluster.disk.crash_at(cluster.disk.op_count() + change);
+        for _ in 0..3 {
+            cluster.write(3);
+            drop(cluster.second(&process));
+        }
+        let reported = archived(&process);
+        drop(process);
+        cluster.disk.crash(CrashKind::PowerLoss);
+        cluster.disk.restart();
+
+        let process = cluster.open(None, None);
+        assert!(cluster.chains().last().map_or(0, |(_, end)| *end) >= reported, "{change}");
+        cluster.seconds(&process, 1);
+        assert!(matches!(cluster.chains()[..], [(_, 10)]), "{change}: {:?}", cluster.files());
+        assert_eq!(cluster.disk.list(&cluster.folder().dir().join(".partial")).unwrap(), []);
+    }
+}
+
+#[test]
+fn full_disk_delays_the_piece() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.disk.set_capacity(Some(cluster.disk.used_bytes()));
+    cluster.write(3);
+    assert!(cluster.second(&process).is_err());
+    assert_eq!(process.archiver.report().stored, LogIndex(1));
+
+    cluster.disk.set_capacity(None);
+    cluster.archive_writes(&process, 1);
+    assert_eq!(cluster.files(), [base(1), piece(2, 5)]);
+}
+
+#[test]
+fn any_member_with_the_entries_prevents_a_gap() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.write(3);
+    cluster.node("a").is_up = false;
+    cluster.node("b").released = 4;
+    assert_eq!(cluster.seconds(&process, 1), []);
+    assert_eq!(cluster.chains(), [(1, 4)]);
+}
+
+#[test]
+fn restarting_member_prevents_a_gap() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.write(3);
+    cluster.release_logs();
+    *cluster.node("c") = Node { is_up: false, released: 0, ..cluster.node("c").clone() };
+    assert_eq!(cluster.seconds(&process, 3), []);
+    cluster.node("c").is_up = true;
+    assert_eq!(cluster.seconds(&process, 10), []);
+    assert_eq!(cluster.chains(), [(1, 4)]);
+}
+
+/// Guarantee: B20
+#[test]
+fn gap_is_reported_and_followed_by_a_base() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.archive_writes(&process, 2);
+    cluster.write(5);
+    cluster.release_logs();
+    let events = cluster.seconds(&process, 7);
+    assert!(matches!(events[..], [Event::Gap(LogIndex(3)), Event::Base(_)]), "{events:?}");
+    cluster.archive_writes(&process, 2);
+    assert_eq!(cluster.chains(), [(1, 3), (8, 10)]);
+}
+
+#[test]
+fn other_history_of_the_uid_is_a_gap() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.archive_writes(&process, 2);
+    cluster.nodes.values_mut().for_each(|node| node.log.truncate(1));
+    let why = cluster.second(&process).unwrap_err().to_string();
+    assert!(why.contains("an old copy of its data"), "{why}");
+
+    cluster.write(4);
+    assert!(cluster.seconds(&process, 7).contains(&Event::Gap(LogIndex(3))));
+    assert_eq!(cluster.chains(), [(1, 3), (5, 5)]);
+}
+
+#[test]
+fn lost_piece_is_noticed() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    (0..3).for_each(|_| drop(cluster.archive_writes(&process, 2)));
+    cluster.disk.remove(&cluster.folder().path(piece(4, 5))).unwrap();
+    let events = cluster.seconds(&process, 6);
+    assert!(matches!(events[..], [Event::FileMissing(LogIndex(5)), Event::Base(_)]), "{events:?}");
+    assert_eq!(cluster.chains(), [(1, 3), (7, 7)]);
+}
+
+#[test]
+fn damage_of_an_earlier_run_causes_a_base() {
+    for (writes, name) in [(0, base(1)), (2, base(1)), (2, piece(2, 3))] {
+        let mut cluster = Cluster::new();
+        let process = cluster.follow();
+        (0..2).for_each(|_| drop(cluster.archive_writes(&process, writes)));
+        cluster.disk.flip(cluster.folder().path(name), if name.is_base() { 500 } else { 80 }, 1);
+
+        let events = cluster.seconds(&cluster.open(None, None), 20);
+        let bases = events.iter().filter(|event| matches!(event, Event::Base(_))).count();
+        assert!(events[0] == Event::Damaged(name) && bases == 1, "{events:?}");
+        assert_eq!(cluster.chains().last(), Some(&(1 + 2 * writes, 1 + 2 * writes)));
+    }
+}
+
+#[test]
+fn lone_base_of_an_earlier_run_is_not_trusted_to_match_the_log() {
+    let mut cluster = Cluster::new();
+    cluster.follow();
+    cluster.write(2);
+    cluster.seconds(&cluster.open(None, None), 20);
+    assert_eq!(cluster.files(), [base(1), piece(2, 3), base(3)]);
+
+    cluster.write(2);
+    assert_eq!(cluster.seconds(&cluster.open(None, None), 20), [], "a piece shows that it does");
+}
+
+#[test]
+fn slower_archiver_continues_after_the_faster_one() {
+    let mut cluster = Cluster::new();
+    let fast = cluster.follow();
+    cluster.archive_writes(&fast, 1);
+    let slow = cluster.follow();
+    cluster.archive_writes(&fast, 2);
+    cluster.release_logs();
+    cluster.write(2);
+    assert_eq!(cluster.seconds(&slow, 10), []);
+    assert_eq!(cluster.files(), [base(1), piece(2, 2), piece(3, 4), piece(5, 6)]);
+}
+
+#[test]
+fn lease_clock_waits_a_minute() {
+    let tick = |ids| {
+        let renewals = Renewals { ids, ..Renewals::default() };
+        WriteBatch::lease(&LeaseChange::Clock { now_ms: 1, renewals })
+    };
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.commit(&tick(Vec::new()), 0);
+    cluster.seconds(&process, 60);
+    assert_eq!((cluster.files(), archived(&process)), (vec![base(1)], 2), "nothing would be lost");
+    cluster.seconds(&process, 1);
+    assert_eq!(cluster.files(), [base(1), piece(2, 2)]);
+
+    cluster.commit(&tick(vec![beachdb_base::LeaseId(5)]), 0);
+    cluster.seconds(&process, 1);
+    assert_eq!(cluster.files().last(), Some(&piece(3, 3)), "a renewal does not wait");
+}
+
+#[test]
+fn bases_come_at_most_hourly_and_at_least_daily() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    let bases = |cluster: &Cluster| cluster.files().iter().filter(|name| name.is_base()).count();
+    cluster.archive_writes(&process, 300);
+    cluster.seconds(&process, 10);
+    assert_eq!(bases(&cluster), 1);
+
+    // The pieces have outgrown the first base, but not the second one.
+    for (hours, writes, expected) in [(1, 1, 2), (23, 1, 2), (1, 1, 3), (48, 0, 3)] {
+        cluster.skip_hours(hours);
+        cluster.archive_writes(&process, writes);
+        assert_eq!(bases(&cluster), expected, "after {hours} more hours");
+    }
+    assert_eq!(cluster.chains(), [(1, 304)]);
+}
+
+/// Bases at the entries 1, 3, and 5, a day apart.
+fn three_days(cluster: &mut Cluster, process: &Process) {
+    cluster.seconds(process, 1);
+    for _ in 0..2 {
+        cluster.skip_hours(24);
+        cluster.archive_writes(process, 2);
+    }
+}
+
+/// Guarantee: B21
+#[test]
+fn keep_removes_whole_chains_but_never_the_newest() {
+    let mut cluster = Cluster::new();
+    let process = cluster.open(Some(60 * HOUR_MS), None);
+    three_days(&mut cluster, &process);
+    cluster.archive_writes(&process, 1);
+
+    // A moment 60 hours ago needs the base before it.
+    for (hours, oldest) in [(35, 1), (2, 3), (24, 5)] {
+        cluster.skip_hours(hours);
+        cluster.seconds(&process, 1);
+        assert_eq!((cluster.files()[0], cluster.chains()), (base(oldest), vec![(oldest, 6)]));
+    }
+    cluster.skip_hours(1_000);
+    cluster.seconds(&process, 1);
+    assert_eq!(cluster.chains(), [(6, 6)]);
+}
+
+#[test]
+fn keep_spares_the_chain_before_a_damaged_base() {
+    let mut cluster = Cluster::new();
+    let process = cluster.open(Some(60 * HOUR_MS), None);
+    three_days(&mut cluster, &process);
+    cluster.disk.flip(cluster.folder().path(base(5)), 500, 1);
+    cluster.skip_hours(61);
+    let why = cluster.second(&process).unwrap_err().to_string();
+    assert!(why.contains("5.backup: the file is damaged"), "{why}");
+    assert_eq!(cluster.chains(), [(1, 5)]);
+}
+
+#[test]
+fn file_counts_after_its_upload() {
+    let mut cluster = Cluster::new();
+    let process = cluster.open(Some(HOUR_MS), Some(Uploads::default()));
+    three_days(&mut cluster, &process);
+    cluster.archive_writes(&process, 1);
+    cluster.archive_writes(&process, 1);
+    assert_eq!((archived(&process), process.archiver.report().stored), (0, LogIndex(7)));
+    assert_eq!(cluster.files()[0], base(1), "no file is removed before its upload");
+
+    // The newest chain is first.
+    let upload = |next: fn(&Uploads) -> Option<FileName>| {
+        let name = process.archiver.with_uploads(|uploads| next(uploads)).flatten().unwrap();
+        process.archiver.with_uploads(|uploads| uploads.finish(name));
+        (name, archived(&process))
+    };
+    assert_eq!(upload(Uploads::next_piece), (piece(6, 6), 0));
+    assert_eq!(upload(Uploads::next_base), (base(5), 6));
+    assert_eq!(upload(Uploads::next_piece), (piece(7, 7), 7));
+    assert_eq!(upload(Uploads::next_piece), (piece(4, 5), 7));
+}
+
+#[test]
+fn split_ends_the_archive_before_it() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.write(1);
+    cluster.node("b").is_split = true;
+    assert_eq!(cluster.seconds(&process, 1), [Event::Split]);
+    assert_eq!(cluster.files(), [base(1)]);
+}
+
+#[test]
+fn only_a_whole_new_cluster_displaces_the_archived_one() {
+    let mut cluster = Cluster::new();
+    let members = cluster.members();
+    let choice_after = |cluster: &mut Cluster, seconds| {
+        let choices = (0..seconds).map(|_| {
+            cluster.clock.advance(PIECE_NS);
+            cluster.report(&members, Report::default());
+            members.choose_cluster()
+        });
+        choices.collect::<Vec<_>>().pop().flatten()
+    };
+    let (own, other) = (ORIGIN.uid, ClusterUid(8));
+    cluster.node("a").uid = other;
+    assert_eq!(choice_after(&mut cluster, 60), Some(own));
+
+    // An election leaves the foreign node as the only one with a leader.
+    for (has_leader, seconds) in [(false, 5), (true, 1), (false, 9), (true, 1)] {
+        ["b", "c"].into_iter().for_each(|address| cluster.node(address).has_leader = has_leader);
+        assert_eq!(choice_after(&mut cluster, seconds), Some(own));
+    }
+    cluster.node("b").uid = other;
+    assert_eq!(choice_after(&mut cluster, 12), Some(other));
+}
