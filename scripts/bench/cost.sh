@@ -11,6 +11,9 @@
 #   bash scripts/bench/cost.sh history    the default history, beside the shortest one.
 #                                         BASE=FILE compares with that beachd instead
 #   bash scripts/bench/cost.sh io-uring   batches of socket calls; they matter with CLIENTS=64 PIPELINE=1
+#   bash scripts/bench/cost.sh archive    an archiver. Its own process competes for the cores, so
+#                                         the processor time is the better figure
+#   bash scripts/bench/cost.sh audit      the audit file, with puts
 #   bash scripts/bench/cost.sh nothing    two equal servers, to see the noise of the machine
 #
 # Both servers run at the same time, and are loaded in turn for SECONDS_EACH (2) seconds in each of ROUNDS (21) rounds. The result is the median of
@@ -78,6 +81,13 @@ case $what in
     ;;
   history)
     start on "$BIN/beachd" --http off
+    ;;
+  archive)
+    start on "$BIN/beachd" --http off --slow-log off --p99-bound off
+    launch "$OUT/archiver.log" "$BIN/beachctl" --endpoints "$(address_in "$OUT/on.log" listen)" backup --follow "$WORK_DIR/archive"
+    ;;
+  audit)
+    start on "$BIN/beachd" --http off --slow-log off --p99-bound off --audit-log "$WORK_DIR/audit.log" --audit-log-puts
     ;;
   io-uring | nothing) start on "$BIN/beachd" --http off --slow-log off --p99-bound off ;;
   *) echo "cost.sh: unknown feature $what; see --help" >&2; exit 2 ;;
