@@ -11,7 +11,7 @@ After each procedure, all nodes must vote, require a login, and have exactly the
 commands that has neither run nor an entry in NOT_RUN. The same holds for a rule of doctor that names a command, and RULES_NOT_RUN.
 
 Each machine has its own network and directories, in namespaces. scripts/lib/systemctl stands in for systemd. The script needs root, curl, etcd, etcdctl,
-iproute2, openssl, and rclone, and it exits with 3 without them.
+iproute2, jq, openssl, and rclone, and it exits with 3 without them.
 
 Variables: BIN (target/release, with beachd and beachctl), OLD_BIN (BIN, the programs with which the nodes begin), OUT (target/procedures, for the logs).
 """
@@ -76,7 +76,7 @@ PROCEDURES: list[Procedure] = [
     operations.add_and_remove, security.refused_clients, upgrading.add_user_again, operations.alarm, security.regain_access, recovery.recover_keys,
     recovery.restore_one_node, recovery.fixed_jump, recovery.restore_three_nodes, recovery.restore_without_third_node, recovery.restored_twice,
     recovery.empty_node_started_first, recovery.rewind, recovery.lost_majority, archives.erase_value, archives.by_hand, archives.archiver_faults,
-    archives.prune_bucket, archives.lose_site, standby.switch_sites, operations.move_nodes, moving.recover_under_etcds_flags,
+    archives.prune_bucket, archives.lose_site, standby.switch_sites, security.audit_delete, operations.move_nodes, moving.recover_under_etcds_flags,
 ]
 SLOW_PROCEDURES: list[Procedure] = [
     operations.nightly_backup_with_token, operations.tune, operations.claimed_while_blank, operations.cut_link, operations.unmounted_disks,
@@ -114,7 +114,7 @@ def main() -> None:
         chosen = [procedure.__name__ for procedure in WITH_OLD_BIN]
     if unknown := set(chosen) - set(by_name):
         parser.error(f"there is no procedure {unknown.pop()}")
-    need("curl", "etcd", "etcdctl", "nsenter", "openssl", "rclone", "setpriv", "tc", "useradd")
+    need("curl", "etcd", "etcdctl", "jq", "nsenter", "openssl", "rclone", "setpriv", "tc", "useradd")
     need(BIN / "beachd", BIN / "beachctl", OLD_BIN / "beachd", OLD_BIN / "beachctl")
     isolate("--mount-proc", keeps_users=True)
     os.umask(0o022)

@@ -39,7 +39,7 @@ class Machine(BridgedHost):
     """A machine with the files of the archive OLD or NEW. Commands run as root in /root, and are recorded in commands.log."""
 
     def __init__(self, name: str, number: int, version: str) -> None:
-        super().__init__(LAUNCHER, name, f"{NETWORK}.{number}", ["etc", "run", "usr/local", "var/lib", "root"])
+        super().__init__(LAUNCHER, name, f"{NETWORK}.{number}", ["etc", "run", "usr/local", "var/lib", "var/log", "root"])
         self.home = self.root / "root"
         self.home.chmod(0o700)
         self.exports = ""  # What the reader has exported in this machine's shell.

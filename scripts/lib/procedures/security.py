@@ -5,7 +5,7 @@ import re
 import shutil
 
 from ..manual import replace
-from ..secure_cluster import AS_APP, ENVIRONMENT, LAUNCHER, Cluster, Node, wait_for
+from ..secure_cluster import AS_APP, ENVIRONMENT, LAUNCHER, Cluster, Node, check, wait_for
 from .steps import OPERATIONS, SECURITY, added_settings, advised, restart
 
 
@@ -118,6 +118,21 @@ def refused_clients(cluster: Cluster) -> None:
     remedy = cluster.remedy("the name team is refused: its token is wrong")
     admin.must(advised(remedy, "beachctl user token team") + " > team.token")
     wait_for("a login with the new token", lambda: admin.attempt(f"{as_team} ping").returncode == 0, limit_s=10)
+
+
+def audit_delete(cluster: Cluster) -> None:
+    node, section = cluster.nodes[0], SECURITY["The audit file"]
+    settings = node.config.read_text()
+    node.config.write_text(settings + section.inline("audit-log =") + "\n")
+    restart(cluster, node)
+    key = cluster.write()
+    cluster.admin.must(f"{AS_APP} --endpoints {node.address}:7400 del {key}")
+    cluster.keys.remove(key)
+
+    line = wait_for("the line of the delete", lambda: node.must(section.block()), limit_s=10)
+    check(all(part in line for part in ['"app"', cluster.admin.address, key]), f"the line does not show who deleted {key}: {line}")
+    node.config.write_text(settings)
+    restart(cluster, node)
 
 
 def grant_role(cluster: Cluster) -> None:
