@@ -348,6 +348,6 @@ def lose_site(cluster: Cluster) -> None:
         wait_until_archived(cluster)
         machine.must_fail(f"beachd restore --no-start --from {ARCHIVE} --data-dir refused", "several cluster uids")
         old, = set(machine.must(f"ls {ARCHIVE}").split()) - {cluster.leader().status()["cluster_uid"]}
-        machine.must(replace(SECURITY["Erase an old value"].inline("rclone purge"), {"UID": old}))
+        machine.must(replace(SECURITY["Erase an old value"].inline("rclone "), {"UID": old}))
         machine.must("rm -rf archive; " + S3.block("rclone copy"))
         check(exported_keys(machine, "archive") == cluster.keys, "the bucket lacks the restored cluster")
