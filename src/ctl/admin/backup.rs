@@ -210,8 +210,8 @@ fn explain(failure: Failure) -> Failure {
         }
         ErrorCode::ReservedKey => {
             reply.message =
-                "this node runs a version without this kind of backup: upgrade it, or use \
-                             beachctl checkpoint"
+                "this node is too old for this kind of backup: upgrade it, omit --follow and --no-history, \
+             or use beachctl checkpoint"
                     .into();
         }
         _ => {}

@@ -1363,8 +1363,9 @@ pub struct TransferLeader {
     .note("To check the file, run beachd verify FILE. To restore it, run beachd restore --from \
            FILE. Both refuse a backup that was interrupted.")
     .note("With --follow, FILE is the directory of an archive, and the command runs until it is \
-           stopped. It writes a backup, and then the new log entries of each second. beachd \
-           restore --from DIR then restores any second. It needs a cluster with one region.")
+           stopped. It writes a backup, called a base, and then a piece with the new log entries \
+           of each second. beachd restore --from DIR then restores any second. It needs a cluster \
+           with one region.")
     .note("/bin/sh runs the command of --after. $BEACH_PATH is the new file, and $BEACH_NAME is \
            its name in the archive, UID/FILE. The command is repeated until it succeeds, and may \
            run again after a restart. It may run for a base and for a piece at the same time.")
@@ -1373,9 +1374,11 @@ pub struct TransferLeader {
     .example("beachctl --endpoints 10.0.0.2:7400 backup rescue.backup --stale --rate off")
     .json("{\"file\",\"bytes\",\"seconds\",\"regions\":[{\"region\",\"endpoint\",\"last_seq\",\
            \"bytes\",\"cluster_uid\"}]}")
-    .exit_1("FILE exists, the reader of stdout has ended"))]
+    .exit_1("FILE exists (without --follow), the cluster has several regions (with --follow), \
+             the reader of stdout has ended"))]
 pub struct Backup {
-    /// The file to create on this machine; it must not exist. - is stdout
+    /// The new file on this machine, or - for stdout. With --follow, the archive's directory, which
+    /// may exist
     pub file: PathBuf,
     /// Omit the old versions of the keys
     #[arg(long)]
@@ -1387,8 +1390,8 @@ pub struct Backup {
     /// [default: remove nothing]
     #[arg(long, value_name = "TIME", requires = "follow", value_parser = parse_duration)]
     pub keep: Option<Duration>,
-    /// With --follow: run this command for each new file, which counts as archived only after it
-    /// has succeeded
+    /// With --follow: run this command for each new file, which counts as archived only after the
+    /// command succeeds
     #[arg(long, value_name = "COMMAND", requires = "follow", value_parser = parse_command)]
     pub after: Option<String>,
     /// Use any node, even without a majority; the age of its data is printed to stderr

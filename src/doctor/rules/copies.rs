@@ -11,7 +11,7 @@ const STANDBY_LAG_MS: u64 = 30_000;
 pub(super) fn late_archive(survey: &Survey) -> Option<Finding> {
     let (_, leader) = survey.leader()?;
     let status = leader.status.archive.filter(|archive| archive.expected && archive.late)?;
-    let todo = "read the output of beachctl backup --follow (journalctl -u beachd-archive), and start it if it has stopped. It must reach \
+    let todo = "read the archiver's log (journalctl -u beachd-archive), and start the archiver if it has stopped. It must reach \
                 every member, and its disk and its --after command must work";
     Some(
         finding("archive_late", Level::Now, &[], "the archive is late")
@@ -53,6 +53,6 @@ pub(super) fn lagging_standby(_: &Survey, node: u64, answer: &Answer) -> Option<
     Some(
         finding("standby_lag", Level::Soon, &[node], format!("node {node}, the standby, lags"))
             .seen(format!("it lacks at least the last {}", time(ms.saturating_mul(1_000_000))))
-            .todo("check its link to the leader, which must carry the rate of the writes, and its disk"),
+            .todo("check its disk and its link to the leader; the link must be fast enough for all writes"),
     )
 }

@@ -14,7 +14,8 @@
 //! - A record never holds a value, a token, or a name that may be a token.
 //! - A loop never waits for the file. The queue is bounded, and every dropped line is counted.
 //! - Refusals are aggregated, and dropped before other lines. Those of unauthenticated clients
-//!   get a quarter of a file, and another each week, so they cannot soon rotate other lines away.
+//!   may fill a quarter of a file. This allowance refills over a week, so they cannot force
+//!   frequent rotations.
 
 mod auditor;
 mod describe;

@@ -37,7 +37,7 @@ pub struct ExportArgs {
     /// Only the keys that begin with these bytes, as typed [default: all keys]
     #[arg(default_value = "", hide_default_value = true)]
     pub prefix: OsString,
-    /// Backup file or archive; - reads a backup from stdin
+    /// Backup file or archive; pass - to read a backup from stdin
     #[arg(long, value_name = "PATH", value_parser = path_parser())]
     pub from: PathBuf,
     /// The keys of this revision, or of a time such as 2026-03-01T02:00Z or '10m ago' [default: the

@@ -75,8 +75,8 @@ Under systemd or in a container, run the command once with --no-start, and then 
 Exit codes: 0 stopped by SIGTERM or SIGINT (with --no-start: done), 1 failed, 2 usage error."
 )]
 pub struct RestoreArgs {
-    /// Backup file, archive, snapshot of etcd, or checkpoint to restore; it is not changed. - reads
-    /// a backup from stdin
+    /// Backup file, archive, snapshot of etcd, or checkpoint to restore; it is not changed. Pass -
+    /// to read a backup from stdin
     #[arg(long, value_name = "PATH", value_parser = path_parser())]
     pub from: PathBuf,
     /// Only create the data directory, print how to start the node, and exit
@@ -123,7 +123,7 @@ pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
 
 /// The arguments of `beachd verify`.
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
-#[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file, archive, or snapshot of etcd; or a directory, as with --data-dir. - reads a backup from stdin"))]
+#[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file, archive, or snapshot of etcd; or a directory, as with --data-dir. Pass - to read a backup from stdin"))]
 #[command(after_help = "\
 Examples:
   beachd verify monday.backup                     a file of beachctl backup, or of etcdctl snapshot save

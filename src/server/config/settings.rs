@@ -155,8 +155,8 @@ settings! {
         manual: "[Number of revisions](backup-and-recovery.md#a-fixed-jump) that a restore or a forced start skips, instead of a jump to the revision clock",
         ..GENERAL }
     EXPECT_ARCHIVE: bool = { name: "expect-archive", form: Switch, metavar: "EXPECT_ARCHIVE", default: Fixed("false"), is_live: true,
-        help: "Report that the archive is late unless beachctl backup --follow keeps up. Set it on all voters",
-        manual: "Report that the [archive](archives.md) is late unless an archiver keeps up", ..GENERAL }
+        help: "Report a missing or lagging beachctl backup --follow, and keep the log for it while it is stopped. Set it on all voters",
+        manual: "Report a missing or lagging [archiver](archives.md), and keep the log for it while it is stopped", ..GENERAL }
     STANDBY: bool = { name: "standby", form: Switch, metavar: "STANDBY", default: Fixed("false"), is_live: true,
         help: "Mark this learner as the standby of a second site: doctor reports its lag, and does not advise promoting it",
         manual: "Mark this learner as the [standby](backup-and-recovery.md#a-standby-at-a-second-site) of a second site", ..GENERAL }

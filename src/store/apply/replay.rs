@@ -17,8 +17,8 @@ use beachdb_raft::Entry;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const MEMTABLE_BYTES: usize = 16 << 20;
-const CACHE_BYTES: u64 = 16 << 20;
+const MEMTABLE_BYTES: usize = 8 << 20;
+const CACHE_BYTES: u64 = 8 << 20;
 /// The engine gets a turn after this many entries, even if it could take more.
 const ENTRIES_PER_TURN: u64 = 256;
 /// Any time will do, because a wait ends with the next completion.
