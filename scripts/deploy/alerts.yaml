@@ -26,6 +26,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer."
           action: "Look at its log (journalctl -u beachd) and start it again; it catches up by itself. If its disk is lost: beachctl doctor says whether enough others are whole to start it on an empty one. Until then erase nothing."
+      - alert: BeachdClusterGone
+        # Prometheus drops the target of a pod without an address, so `up` is never 0. A cluster that was removed on purpose is forgotten after a day.
+        expr: group by (job) (max_over_time(beachd_ready[1d])) unless on (job) beachd_ready
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "No node of {{ $labels.job }} reports to Prometheus."
+          action: "Start the nodes. On Kubernetes, kubectl describe statefulset and kubectl describe pods show why the pods do not run. Keep their volumes. If you have removed the cluster, silence this alert for a day."
       - alert: BeachdOneFailureFromStopping
         expr: beachd_voters > 1 and beachd_failures_tolerated < 1
         for: 5m

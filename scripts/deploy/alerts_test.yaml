@@ -18,6 +18,25 @@ tests:
           - { labels: 'ALERTS{alertname="BeachdNodeDown",alertstate="firing",severity="page",job="shore",instance="a"}', value: 1 }
           - { labels: 'ALERTS{alertname="BeachdNodeDown",alertstate="firing",severity="page",job="shore",instance="never-ready"}', value: 1 }
 
+  - name: a cluster is gone if the series of all its nodes have ended, but not during a short restart
+    interval: 1m
+    input_series:
+      - { series: 'beachd_ready{job="gone",instance="a"}', values: "1x10 stale" }
+      - { series: 'beachd_ready{job="gone",instance="b"}', values: "1x10 stale" }
+      - { series: 'up{job="gone",instance="exporter"}', values: "1x200" }
+      - { series: 'beachd_ready{job="shrunk",instance="a"}', values: "1x200" }
+      - { series: 'beachd_ready{job="shrunk",instance="b"}', values: "1x10 stale" }
+      - { series: 'beachd_ready{job="restarted",instance="a"}', values: "1x13 stale _ 1x200" }
+    promql_expr_test:
+      - expr: ALERTS{alertname="BeachdClusterGone",alertstate="firing"}
+        eval_time: 15m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="BeachdClusterGone",alertstate="firing",severity="page",job="gone"}', value: 1 }
+      - expr: ALERTS{alertname="BeachdClusterGone",alertstate="firing"}
+        eval_time: 3h
+        exp_samples:
+          - { labels: 'ALERTS{alertname="BeachdClusterGone",alertstate="firing",severity="page",job="gone"}', value: 1 }
+
   - name: there is a leader as long as one node of the cluster knows it
     interval: 1m
     input_series:
