@@ -5,7 +5,7 @@
 
 The script checks what the chart renders or refuses for each state of a cluster. It then forms a cluster, and loses volumes.
 It restores the cluster from a backup, and from the archiver's volume.
-It needs Helm 4, and the Debian packages curl, iproute2, and python3-yaml. It exits with 3 without the programs.
+It needs Helm 4, and the Debian packages curl, iproute2, openssl, and python3-yaml. It exits with 3 without the programs.
 
 Variables: BIN (target/release, with beachd and beachctl), and OUT (target/chart, for the logs).
 """
@@ -19,6 +19,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from chart import mistakes
 from chart.pods import MEMBERS, NETWORK, SHELL_IMAGE, Pods
 from chart.render import Helm
 from lib.containers import BIN, DEPLOY, Json, read_yaml
@@ -64,7 +65,7 @@ def check_files(helm: Helm) -> None:
 
 
 def check_options(helm: Helm) -> None:
-    objects = helm.render(f"{OPTIONS},tls.source=cert-manager,tls.clients={{app}}", existing=None)
+    objects = helm.render(f"{OPTIONS},formCluster=true,tls.source=cert-manager,tls.clients={{app}}", existing=None)
     check(objects["PrometheusRule/beachdb"]["spec"] == read_yaml((DEPLOY / "alerts.yaml").read_text())[0], "the alerts differ from their file")
     dashboard = objects["ConfigMap/beachdb-dashboard"]["data"]["beachdb.json"]
     check(json.loads(dashboard) == json.loads((DEPLOY / "grafana.json").read_text()), "the dashboard differs from its file")
@@ -99,13 +100,14 @@ def check_refusals(helm: Helm, installed: dict[str, Json]) -> None:
     helm.refuses("act as a member", "tls.clients={beachdb-node}")
     helm.refuses("never overwrites data", RESTORE, [claim(2)])
     helm.refuses("may have five members", existing=[claim(4)])
-    helm.refuses("beachdb-ca is missing", existing=[installed["Secret/beachdb-node"]], is_upgrade=True)
+    helm.refuses("beachdb-ca is missing", existing=[installed["Secret/beachdb-node"], claim(1)], is_upgrade=True)
     helm.refuses("beachdb-ca is missing", "replicas=5", [five_members(ready=5)], is_upgrade=True)
     helm.refuses("can shrink only", existing=[five_members(ready=2), installed["Secret/beachdb-ca"]], is_upgrade=True)
 
 
 def check_upgrade(helm: Helm, installed: dict[str, Json]) -> None:
     secrets = [it for it in installed.values() if it["kind"] == "Secret"]
+    members = installed["StatefulSet/beachdb"]
     check(installed["Secret/beachdb-ca"]["metadata"]["annotations"] == {"helm.sh/resource-policy": "keep"}, "uninstalling deletes the CA")
     job = installed["Job/beachdb-init-1"]
 
@@ -117,9 +119,9 @@ def check_upgrade(helm: Helm, installed: dict[str, Json]) -> None:
 
     check(bool(of_kind(helm.render("", [*secrets, job], is_upgrade=True), "Job")), "an upgrade drops the unfinished init")
     disarmed = helm.render("", secrets, is_rollback=True)["ConfigMap/beachdb-init"]
-    check(not of_kind(helm.render("", [*secrets, job, disarmed], is_upgrade=True), "Job"), "an upgrade repeats the init of a rollback")
+    check(not of_kind(helm.render("", [*secrets, members, job, disarmed], is_upgrade=True), "Job"), "an upgrade repeats the init of a rollback")
     on_old_volumes = helm.render("", [*secrets, claim(1)])["Job/beachdb-init-1"]
-    check(not of_kind(helm.render("", [*secrets, on_old_volumes], is_upgrade=True), "Job"), "an upgrade repeats the init of a reinstallation")
+    check(not of_kind(helm.render("", [*secrets, members, on_old_volumes], is_upgrade=True), "Job"), "an upgrade repeats the init of a reinstallation")
 
 
 def check_archive_options(helm: Helm) -> None:
@@ -278,7 +280,7 @@ def keep_archive(helm: Helm, pods: Pods) -> int:
     values.write_text(json.dumps({"archive": {"enabled": True, "claim": "archive", "after": after}}))
     add_user = Page("kubernetes.md")["Keep an archive"].block("user add").splitlines()[0].split(" -- ")[1]
     succeeds(pods.exec(1, *add_user.split(), "--timeout=15s"), "user add")
-    pods.apply(helm.render(values, [it for it in pods.objects.values() if it["kind"] == "Secret"], is_upgrade=True))
+    pods.apply(helm.render(values, [it for it in pods.objects.values() if it["kind"] in ["Secret", "StatefulSet"]], is_upgrade=True))
     pods.objects["Secret/upload"] = {"data": {"SECRET": base64.b64encode(b"key")}}
     for number in MEMBERS:
         LAUNCHER.stop(f"beachdb-{number}")
@@ -341,7 +343,7 @@ def use_tokens(helm: Helm, pods: Pods) -> None:
 
 def main() -> None:
     help_if_asked(__doc__, len(sys.argv) > 1)
-    need("curl", "helm", BIN / "beachd", BIN / "beachctl")
+    need("curl", "helm", "openssl", BIN / "beachd", BIN / "beachctl")
     isolate("--mount-proc")
     shutil.rmtree(RUN, ignore_errors=True)
     RUN.mkdir(parents=True)
@@ -353,6 +355,7 @@ def main() -> None:
     check_refusals(helm, installed)
     check_upgrade(helm, installed)
     check_archive_options(helm)
+    mistakes.check_all(helm, installed)
 
     with LAUNCHER:
         pods = Pods(LAUNCHER)

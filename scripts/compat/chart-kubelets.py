@@ -7,7 +7,7 @@ The script runs every block of commands on that page. It also deletes all pods a
 the chart must refuse. Meanwhile, a client writes through the Service. After each step, every member must have each acknowledged write, and no refused one.
 
 The three hosts are namespaces without a route out (kubeadm/world.sh). Their kubelets create no cgroups, so memory limits have no effect. The script needs
-root, cgroups of version 1, micromamba, nftables, openssl, and about 8 GB of memory. It takes about 20 minutes, and installs nothing.
+root, cgroups of version 1, Git's history, micromamba, nftables, openssl, and about 8 GB of memory. It takes about 25 minutes, and installs nothing.
 
 Variables: DIST (target/dist), and K (/srv/beachdb-kubeadm), a directory for the downloads that all users can read.
 """
@@ -45,6 +45,11 @@ def report(text: str) -> None:
 
 
 def follow_page(version: str) -> None:
+    procedures.upgrade_old_chart(version)
+    report("upgrade_old_chart")
+    procedures.correct_refused_install()
+    report("correct_refused_install")
+    world.erase_released_volumes()
     procedures.install(version)
     report("install")
     writer = Writer()
@@ -63,7 +68,7 @@ def follow_page(version: str) -> None:
 
 def main() -> None:
     help_if_asked(__doc__, len(sys.argv) > 1)
-    need("cc", "ip", "micromamba", "nft", "openssl", "pgrep")
+    need("cc", "git", "ip", "micromamba", "nft", "openssl", "pgrep")
     if os.geteuid() != 0 or not Path("/sys/fs/cgroup/memory").is_dir():
         cannot_run("root and cgroups of version 1 are required")
     names = subprocess.check_output(["bash", "-c", 'ROOT=$0; . "$0/scripts/release/names.sh"; echo "$VERSION $IMAGE $ARCHIVE"', ROOT], text=True)

@@ -27,9 +27,9 @@ storage:
 # Further settings of beachd (docs/configuration.md), such as `history: 1h`.
 settings: {}
 
-# Whether an installation may form a cluster on empty volumes. `helm upgrade` only completes a failed first installation.
-# `helm template` treats every run as an installation, so its users set this to false once the cluster runs.
-formCluster: true
+# Whether a Job may form a cluster on empty volumes. With `auto`, `helm install` creates the Job, and `helm upgrade` replaces an unfinished one.
+# With true, `helm template` also renders it. Pass true only once, or the Job could form an empty cluster after a loss of all volumes.
+formCluster: auto
 
 tls:
   # Who issues the certificates: chart, secret, or cert-manager.
@@ -58,6 +58,8 @@ backup:
   deadlineSeconds: 7200
   # Your container, which runs after the verification, to upload the file $(BACKUP_FILE) or to remove old files from /backups.
   afterwards: {}
+  # Further volumes for the volumeMounts of that container. The names `backups` and `login` are taken.
+  volumes: []
 
 # One pod keeps an archive of the log (docs/archives.md), and the members get the setting expect-archive.
 archive:
@@ -103,11 +105,15 @@ monitoring:
 antiAffinity:
   mode: preferred
   topologyKey: kubernetes.io/hostname
+
+# These values apply to all pods: the members, the Jobs, and the archiver.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
 podLabels: {}
+# Your ServiceAccount, such as one with a cloud identity for uploads. The pods mount no token for the API of Kubernetes.
+serviceAccountName: ""
 
 # Set the three ids to null on a platform that assigns them.
 podSecurityContext:
@@ -124,3 +130,5 @@ clusterDomain: cluster.local
 listenAddress: 0.0.0.0
 # The name of the Service, and the prefix of all other names. The default is the release's name, with `-beachdb` unless it contains that.
 fullnameOverride: ""
+# Replaces `beachdb` in that default and in the selectors. Each alias in a parent chart needs its own. It cannot change later.
+nameOverride: ""

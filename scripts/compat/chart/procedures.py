@@ -12,6 +12,8 @@ PAGE = Page("kubernetes.md")
 MEMBERS = "-l app.kubernetes.io/instance=beachdb,app.kubernetes.io/component=member"
 UPGRADE = "helm upgrade beachdb scripts/deploy -f my-values.yaml"
 INSTALL = "helm install beachdb scripts/deploy -f my-values.yaml --wait"
+UNINSTALL = PAGE["Uninstall"].inline("helm uninstall")
+DELETE_DATA = PAGE["Uninstall"].inline("kubectl delete")
 
 
 def wait_for_voters(count: int, release: str = "beachdb") -> None:
@@ -24,14 +26,60 @@ def containers() -> set[str]:
     return {pod["status"]["containerStatuses"][0]["containerID"] for pod in get(f"pods {MEMBERS}")["items"]}
 
 
-def secrets() -> dict[str, dict[str, str]]:
-    return {secret["metadata"]["name"]: secret["data"] for secret in get("secrets -l app.kubernetes.io/instance=beachdb")["items"]}
+def secrets(release: str = "beachdb") -> dict[str, dict[str, str]]:
+    return {secret["metadata"]["name"]: secret["data"] for secret in get(f"secrets -l app.kubernetes.io/instance={release}")["items"]}
 
 
 def run_repeating(block: str) -> None:
     """The page lets the reader repeat a command that cannot reach a new pod."""
     for line in block.splitlines():
         repeat(line, limit_s=90)
+
+
+def upgrade_old_chart(version: str) -> None:
+    """The release has a truncated name, which a new release cannot get. Both charts run the current image."""
+    release = "payments-reconciliation-preview-environment-pr-101"
+    name, labels = release[:40], f"-l app.kubernetes.io/instance={release}"
+
+    def selectors() -> dict[str, object]:
+        return {it["metadata"]["uid"]: it["spec"]["selector"] for it in get(f"statefulsets,services,pdb {labels}")["items"]}
+
+    run(f'helm install {release} "$K/chart/old" --set image.tag={version} --wait --wait-for-jobs')
+    run(f"kubectl exec {name}-1 -- beachctl put a old")
+    old_selectors, old_secrets = selectors(), secrets(release)
+    run(f"kubectl delete job {name}-init-1; helm upgrade {release} scripts/deploy --reuse-values --wait --timeout 10m")
+    check(selectors() == old_selectors and secrets(release) == old_secrets, "the upgrade has changed a name, a selector, or a certificate")
+    check(not get("jobs")["items"], "the upgrade forms a cluster")
+    run(f"kubectl exec {name}-3 -- beachctl get a | grep -x old")
+    run(f"helm uninstall {release}; kubectl delete pvc,secret,configmap {labels}")
+
+
+def correct_refused_install() -> None:
+    """Kubernetes refuses the first installation. The user forms the cluster by hand, with tokens, after a wrong cluster domain."""
+    deploy = "helm upgrade --install beachdb scripts/deploy --set tls.requireClientCertificates=false"
+    refused(f"{deploy},resources.limits.memory=256Mi,clusterDomain=wrong.example", "memory limit")
+    refused(deploy, "formCluster=false")
+    run(f"{deploy},formCluster=false")
+    for number in [1, 2, 3]:
+        repeat(f"kubectl exec beachdb-{number} -- beachd health")
+    check_only_joins(1)
+    token = run(replace(PAGE["Install"].block(" init "), {" init ": f" {PAGE['Install'].inline('--token-file')} init "})).splitlines()[0]
+    check(" " not in token, f"init prints `{token}` instead of a token")
+    run(f"kubectl wait --for condition=ready pods {MEMBERS} --timeout 2m; {UNINSTALL}; {DELETE_DATA}")
+
+
+def apply_rendered_output() -> None:
+    """The output forms no cluster, so the user does that once. Kubernetes then accepts the output for another image."""
+    render = "helm template beachdb scripts/deploy --set tls.source=secret,tls.nodeSecret=own-node,tls.adminSecret=own-admin"
+    run(f"{render} | kubectl apply -f -")
+    for number in [1, 2, 3]:
+        repeat(f"kubectl exec beachdb-{number} -- beachd health")
+    check_only_joins(1)
+    run(PAGE["Install"].block(" init "))
+    wait_for_voters(3)
+    run(f"{render},image.tag=next | kubectl apply -f -")
+    check(not get("jobs")["items"], "the rendered output has a Job")
+    run(f"{render} | kubectl delete --cascade=foreground -f -; {DELETE_DATA}")
 
 
 def install(version: str) -> None:
@@ -169,7 +217,7 @@ def check_only_joins(number: int, release: str = "beachdb") -> None:
 
 def reinstall(_: Writer) -> None:
     ca = secrets()["beachdb-ca"]
-    run(PAGE["Uninstall"].block())
+    run(UNINSTALL)
     check(secrets() == {"beachdb-ca": ca}, "uninstalling has not left exactly the CA")
     refused(f"{INSTALL} --set restore.claim=backups,restore.file=any", "never overwrites data")
     run(INSTALL)
@@ -232,15 +280,17 @@ def lose_all_volumes() -> None:
     time.sleep(30)  # Until then, DNS may hide the members from each other.
     for number in [1, 2, 3]:
         check_only_joins(number)
-    run(PAGE["Uninstall"].block() + PAGE["Uninstall"].inline("kubectl delete"))
+    run(f"{UNINSTALL}; {DELETE_DATA}")
     check(not secrets() and not get(f"pvc {MEMBERS}")["items"], "a Secret or a claim is left")
 
 
 def use_own_secrets_and_tokens() -> None:
     run(PAGE["Certificates"].block("beachctl cert"))
+    apply_rendered_output()
+    erase_released_volumes()
     run("helm install beachdb scripts/deploy --wait --set tls.source=secret,tls.nodeSecret=own-node,tls.adminSecret=own-admin")
     run("kubectl exec beachdb-1 -- beachctl put a b")
-    run(PAGE["Uninstall"].block() + PAGE["Uninstall"].inline("kubectl delete"))
+    run(f"{UNINSTALL}; {DELETE_DATA}")
 
     run("helm install beachdb scripts/deploy --wait --wait-for-jobs --set tls.requireClientCertificates=false")
     run(PAGE["Without client certificates"].block())

@@ -1,5 +1,6 @@
 """Renders the chart with Helm, against a stand-in for Kubernetes that only answers `lookup`."""
 
+import copy
 import json
 import subprocess
 import threading
@@ -16,6 +17,8 @@ KINDS = {
     "/api/v1": ["ConfigMap", "PersistentVolumeClaim", "Pod", "Secret", "Service"],
     "/apis/apps/v1": ["Deployment", "StatefulSet"],
     "/apis/batch/v1": ["CronJob", "Job"],
+    "/apis/cert-manager.io/v1": ["Certificate", "Issuer"],
+    "/apis/monitoring.coreos.com/v1": ["PodMonitor"],
     "/apis/policy/v1": ["PodDisruptionBudget"],
 }
 
@@ -41,7 +44,8 @@ def answer(path: str, existing: Sequence[Json]) -> Json | None:
 class Helm:
     def __init__(self, launcher: Launcher) -> None:
         self.launcher = launcher
-        self.existing: Sequence[Json] = []
+        self.release, self.chart = "beachdb", DEPLOY
+        self.existing: list[Json] = []
         helm = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -59,6 +63,12 @@ class Helm:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.address = f"http://127.0.0.1:{server.server_port}"
 
+    def of(self, release: str, chart: Path = DEPLOY) -> "Helm":
+        """Renders another release or chart against the same stand-in."""
+        other = copy.copy(self)
+        other.release, other.chart = release, chart
+        return other
+
     def attempt(self, *words: str | Path) -> subprocess.CompletedProcess[str]:
         # The user's own cluster and settings stay out of reach.
         variables = [f"HOME={self.launcher.logs}", "KUBECONFIG=/dev/null", f"HELM_KUBEAPISERVER={self.address}", "HELM_NAMESPACE=default"]
@@ -66,9 +76,10 @@ class Helm:
 
     def template(self, values: str | Path, existing: Sequence[Json] | None, is_upgrade: bool) -> subprocess.CompletedProcess[str]:
         """The values are a file, or the text for --set. With `None` for the existing objects, Helm has no cluster."""
-        self.existing = existing or []
+        self.existing[:] = existing or []
         flags = [] if existing is None else ["--dry-run=server", "--disable-openapi-validation", "--take-ownership"]
-        return self.attempt("template", "beachdb", DEPLOY, "--values" if isinstance(values, Path) else "--set", values, f"--is-upgrade={is_upgrade}", *flags)
+        flags += ["--values" if isinstance(values, Path) else "--set", str(values), f"--is-upgrade={is_upgrade}"]
+        return self.attempt("template", self.release, self.chart, *flags)
 
     def render(self, values: str | Path = "", existing: Sequence[Json] | None = (), is_upgrade: bool = False, is_rollback: bool = False) -> dict[str, Json]:
         """Returns the objects by KIND/NAME. A rollback to this revision has its own hooks."""

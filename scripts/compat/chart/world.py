@@ -17,7 +17,8 @@ from lib.script import ROOT
 K = Path(os.environ.setdefault("K", "/srv/beachdb-kubeadm"))
 SCRIPTS = ROOT / "scripts/compat/kubeadm"
 HOSTS = [1, 2, 3]
-VOLUMES_PER_HOST = 12  # A released volume is never used again.
+OLD_CHART = "8cbce7e31a7c6ae245c87f55bdc971090325e198:scripts/deploy"  # 0.5.0
+VOLUMES_PER_HOST = 18  # A released volume is never used again.
 
 Json = dict[str, Any]
 
@@ -71,6 +72,8 @@ def prepare(image: Path, archive: Path) -> None:
 
     shutil.rmtree(K / "chart", ignore_errors=True)
     shutil.copytree(ROOT / "scripts/deploy", K / "chart/scripts/deploy")
+    old_chart = subprocess.check_output(["git", "-C", ROOT, "archive", "--prefix=old/", OLD_CHART])
+    subprocess.run(["tar", "-x", "-C", K / "chart"], input=old_chart, check=True)
     shutil.copy(image, K / "chart/beachdb.tar")
     # The manual's example needs only this program of busybox.
     subprocess.run([sys.executable, SCRIPTS / "image.py", K / "chart/find.tar", "/usr/bin/find", "docker.io/library/busybox:1.37"], check=True)

@@ -1,13 +1,19 @@
 {{/* The names, labels, and addresses that several templates share. */}}
 
-{{/* It has at most 40 characters, so that the names of the Jobs fit. */}}
+{{/* Selectors cannot change, so this label does not follow the alias that a parent chart gives to this one. */}}
+{{- define "beachdb.application" -}}
+{{ .Values.nameOverride | default "beachdb" }}
+{{- end -}}
+
+{{/* It has at most 40 characters, so that the names of the Jobs fit. name-checks.yaml refuses a result that is invalid or ambiguous. */}}
 {{- define "beachdb.name" -}}
-{{- $name := ternary .Release.Name (printf "%s-beachdb" .Release.Name) (contains "beachdb" .Release.Name) -}}
+{{- $application := include "beachdb.application" . -}}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name $application) (contains $application .Release.Name) -}}
 {{- .Values.fullnameOverride | default $name | trunc 40 | trimSuffix "-" -}}
 {{- end -}}
 
 {{- define "beachdb.releaseLabels" -}}
-app.kubernetes.io/name: beachdb
+app.kubernetes.io/name: {{ include "beachdb.application" . | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
@@ -71,13 +77,36 @@ labels:
 {{- end -}}
 
 {{/*
+The cluster domains that the members' current certificate covers, as a JSON list.
+Helm cannot parse a certificate, but the names are plain text in its binary form.
+*/}}
+{{- define "beachdb.certifiedDomains" -}}
+{{- $domains := list -}}
+{{- if ne .Values.tls.source "secret" -}}
+  {{- $pem := lookup "v1" "Secret" .Release.Namespace (include "beachdb.nodeSecret" .) | dig "data" "tls.crt" "" | b64dec -}}
+  {{- $binary := regexReplaceAll `-----BEGIN CERTIFICATE-----|\s` (splitList "-----END" $pem | first) "" | b64dec -}}
+  {{- $prefix := printf "*.%s-members.%s.svc." (include "beachdb.name" .) .Release.Namespace -}}
+  {{- range regexFindAll (printf `%s[\w.-]+` (regexQuoteMeta $prefix)) $binary -1 -}}
+    {{- $domains = append $domains (trimPrefix $prefix .) -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $domains -}}
+{{- end -}}
+
+{{/*
 The DNS names in the members' certificate, separated by commas. The peer port accepts only certificates with the first name.
 The wildcard lets the cluster grow without a new certificate.
+Earlier domains stay, because running members load a new certificate at once, but advertise their old names until they restart.
 */}}
 {{- define "beachdb.nodeNames" -}}
 {{- $name := include "beachdb.name" . -}}
 {{- $service := printf "%s.%s" $name .Release.Namespace -}}
-beachdb-node,*.{{ include "beachdb.domain" . }},{{ $name }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ .Values.clusterDomain }},localhost
+{{- $domains := append (include "beachdb.certifiedDomains" . | fromJsonArray) .Values.clusterDomain | uniq | sortAlpha -}}
+beachdb-node,
+{{- range $domains }}*.{{ $name }}-members.{{ $.Release.Namespace }}.svc.{{ . }},{{ end -}}
+{{ $name }},{{ $service }},{{ $service }}.svc,
+{{- range $domains }}{{ $service }}.svc.{{ . }},{{ end -}}
+localhost
 {{- end -}}
 
 {{/* The clients that get a certificate, separated by commas. */}}

@@ -1,10 +1,19 @@
-{{/* The parts that the members' pods and the Jobs' pods share. */}}
+{{/* The parts that the members' pods share with those of the Jobs and the archiver. */}}
+
+{{/* The metadata of a pod of `.component`. The chart's labels win, so that no pod can enter or leave a selector. */}}
+{{- define "beachdb.podMetadata" -}}
+{{- $labels := set (include "beachdb.releaseLabels" . | fromYaml) "app.kubernetes.io/component" .component -}}
+labels: {{- merge $labels (.Values.podLabels | default dict) | toYaml | nindent 2 }}
+{{- with .Values.podAnnotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
 
 {{- define "beachdb.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
 {{- with get $.Values $field }}
 {{ $field }}: {{ toJson . }}
 {{- end }}
@@ -31,6 +40,18 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end -}}
 {{- end -}}
 
+{{/* Prints the setting `.name`. YAML reads an unquoted `off` as false, which only the switches of beachd accept. */}}
+{{- define "beachdb.setting" -}}
+{{- $switches := list "audit-log-puts" "etcd-json" "expect-archive" "io-uring" "lease-reads" "move-leader" "peer-tls-auto" "peer-tls-check-callers" "standby" "tls-auto" "tls-client-logins" -}}
+{{- if or (not (kindIs "bool" .value)) (has .name $switches) -}}
+  {{- include "beachdb.text" .value -}}
+{{- else if and (not .value) (has .name (list "log" "p99-bound" "slow-log" "snapshot-rate")) -}}
+  off
+{{- else -}}
+  {{- fail (printf "settings.%s cannot be on, off, true, or false. docs/configuration.md lists its values" .name) -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The variables for `settings`, and the two that a restored directory must share with its member. */}}
 {{- define "beachdb.settings" -}}
 - name: BEACHD_CLUSTER_ID
@@ -39,7 +60,7 @@ terminationMessagePolicy: FallbackToLogsOnError
   value: /data/beachd
 {{- range $name, $value := .Values.settings }}
 - name: BEACHD_{{ $name | upper | replace "-" "_" }}
-  value: {{ include "beachdb.text" $value | quote }}
+  value: {{ include "beachdb.setting" (dict "name" $name "value" $value) | quote }}
 {{- end }}
 {{- end -}}
 
@@ -78,8 +99,7 @@ A pod that runs `beachctl init`. The command forms a cluster only if all members
 and succeeds only if exactly these members vote.
 */}}
 {{- define "beachdb.initPod" -}}
-metadata:
-  labels: {{- include "beachdb.releaseLabels" . | nindent 4 }}
+metadata: {{- include "beachdb.podMetadata" (set (omit .) "component" "init") | nindent 2 }}
 spec:
   {{- include "beachdb.pod" . | nindent 2 }}
   restartPolicy: Never

@@ -31,8 +31,7 @@ spec:
   selector:
     matchLabels: {{- include "beachdb.archiverLabels" . | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "beachdb.archiverLabels" . | nindent 8 }}
+    metadata: {{- include "beachdb.podMetadata" (set (omit .) "component" "archiver") | nindent 6 }}
     spec:
       {{- include "beachdb.pod" . | nindent 6 }}
       containers:

@@ -15,6 +15,10 @@
   {{- fail "Without client certificates, backups need backup.secret, with ca.crt, user, and token" -}}
 {{- end -}}
 {{- $secret := or .secret (include "beachdb.adminSecret" $) -}}
+{{- $volumes := list "backups" "login" -}}
+{{- range .volumes -}}
+  {{- $volumes = append $volumes .name -}}
+{{- end -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -28,10 +32,7 @@ spec:
       backoffLimit: 2
       activeDeadlineSeconds: {{ int .deadlineSeconds }}
       template:
-        metadata:
-          labels:
-            {{- include "beachdb.releaseLabels" $ | nindent 12 }}
-            app.kubernetes.io/component: backup
+        metadata: {{- include "beachdb.podMetadata" (set (omit $) "component" "backup") | nindent 10 }}
         spec:
           {{- include "beachdb.pod" $ | nindent 10 }}
           restartPolicy: Never
@@ -58,7 +59,17 @@ spec:
           {{- $defaults := dict "name" "afterwards" "securityContext" (include "beachdb.restricted" $ | fromYaml) }}
           {{- $container := mergeOverwrite $defaults (deepCopy .) }}
           {{- $_ := set $container "env" (concat (include "beachdb.backupFile" $ | fromYamlArray) (.env | default list)) }}
-          {{- $_ := set $container "volumeMounts" (list (dict "name" "backups" "mountPath" "/backups")) }}
+          {{- $mounts := dict "/backups" (dict "name" "backups" "mountPath" "/backups") }}
+          {{- range .volumeMounts }}
+            {{- if not (has .name $volumes) }}
+              {{- fail (printf "backup.afterwards mounts the volume %s, so add it to backup.volumes" .name) }}
+            {{- end }}
+            {{- $_ := set $mounts .mountPath . }}
+          {{- end }}
+          {{- $_ := set $container "volumeMounts" list }}
+          {{- range $mounts }}
+            {{- $_ := set $container "volumeMounts" (append $container.volumeMounts .) }}
+          {{- end }}
           containers: {{- list $container | toYaml | nindent 12 }}
           {{- end }}
           volumes:
@@ -66,5 +77,8 @@ spec:
               persistentVolumeClaim: {claimName: {{ required "backup.enabled needs backup.claim" .claim | quote }}}
             - name: login
               secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
+            {{- range .volumes }}
+            - {{ toJson . }}
+            {{- end }}
 {{- end }}
 {{- end }}

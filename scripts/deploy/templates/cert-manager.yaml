@@ -62,7 +62,7 @@ spec:
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   {{- include "beachdb.metadata" . | nindent 2 }}
 spec:
   ca:

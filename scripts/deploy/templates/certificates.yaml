@@ -1,4 +1,4 @@
-{{- /* The chart's own CA and certificates. It reuses those that exist, so only a deleted Secret gets a new certificate. */ -}}
+{{- /* The chart's own CA and certificates. It reuses those that exist, unless the members need one for another cluster domain. */ -}}
 {{- if eq .Values.tls.source "chart" -}}
 {{- $name := include "beachdb.name" . -}}
 {{- $namespace := .Release.Namespace -}}
@@ -30,9 +30,10 @@ data:
   {{- $_ := set $hostsOf (printf "%s-client-%s" $name .) (list .) }}
 {{- end }}
 
+{{- $coversDomain := has .Values.clusterDomain (include "beachdb.certifiedDomains" . | fromJsonArray) }}
 {{- range $secret, $hosts := $hostsOf }}
 {{- $data := (lookup "v1" "Secret" $namespace $secret).data }}
-{{- if not $data }}
+{{- if or (not $data) (and (eq $secret (include "beachdb.nodeSecret" $)) (not $coversDomain)) }}
   {{- $addresses := ternary (list "127.0.0.1") list (has "localhost" $hosts) }}
   {{- $new := genSignedCertWithKey (first $hosts) $addresses (concat list $hosts) (int $.Values.tls.days) $ca (genPrivateKey "ecdsa") }}
   {{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}

@@ -1,7 +1,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "beachdb.name" . }}
+  name: {{ include "beachdb.name" . | quote }}
   {{- include "beachdb.metadata" . | nindent 2 }}
 spec:
   maxUnavailable: 1

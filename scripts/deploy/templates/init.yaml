@@ -7,21 +7,65 @@ On volumes from an earlier installation, the Job may fail although a cluster exi
 The Job therefore takes one flag from a ConfigMap, which a hook replaces. After a rollback, the Job only prints beachctl's help, and no upgrade repeats it.
 */ -}}
 {{- $name := include "beachdb.name" . -}}
-{{- $isDue := and .Release.IsInstall (not .Values.restore.file) -}}
-{{- $hasOldVolumes := and .Release.IsInstall (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name)) -}}
-{{- $isRolledBack := eq (dig "data" "flag" "" (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-init" $name))) "--help" -}}
-{{- if and .Release.IsUpgrade (not $isRolledBack) -}}
-  {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
-    {{- if and (regexMatch (printf "^%s-init-[0-9]+$" $name) .metadata.name) (not (dig "status" "succeeded" 0 .)) -}}
-      {{- $isDue = or $isDue (not (dig "metadata" "annotations" "beachdb/old-volumes" "" .)) -}}
+{{- $namespace := .Release.Namespace -}}
+{{- $hasCluster := lookup "apps/v1" "StatefulSet" $namespace "" -}}
+{{- $members := lookup "apps/v1" "StatefulSet" $namespace $name -}}
+{{- $firstClaim := lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-1" $name) -}}
+{{- $hasOldVolumes := and .Release.IsInstall $firstClaim -}}
+
+{{- $jobs := list -}}
+{{- $hasFormed := false -}}
+{{- range (lookup "batch/v1" "Job" $namespace "").items -}}
+  {{- if regexMatch (printf "^%s-init-[0-9]+$" $name) .metadata.name -}}
+    {{- $jobs = append $jobs . -}}
+    {{- $hasFormed = or $hasFormed (dig "status" "succeeded" 0 .) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- $isDue := false -}}
+{{- if not $hasCluster -}}
+  {{- /* The output of `helm template` is applied again and again, so the user must ask for the Job. */ -}}
+  {{- $isDue = and .Release.IsInstall (not .Values.restore.file) (eq (toString .Values.formCluster) "true") -}}
+{{- else if and .Release.IsInstall (or (not $members) (dig "metadata" "deletionTimestamp" "" $members)) -}}
+  {{- $isDue = not .Values.restore.file -}}
+{{- else if $jobs -}}
+  {{- /* Only an unfinished Job shows that the release has never served, and only if nothing contradicts it. */ -}}
+  {{- $isRolledBack := eq (dig "data" "flag" "" (lookup "v1" "ConfigMap" $namespace (printf "%s-init" $name))) "--help" -}}
+  {{- $isDue = not (or $hasFormed $isRolledBack (dig "status" "readyReplicas" 0 $members)) -}}
+  {{- range $jobs -}}
+    {{- if dig "metadata" "annotations" "beachdb/old-volumes" "" . -}}
+      {{- $isDue = false -}}
     {{- end -}}
+    {{- /* A failed Job shows nothing about a volume that has been replaced since. */ -}}
+    {{- range dig "status" "conditions" list . -}}
+      {{- if and (eq .type "Failed") (gt (dig "metadata" "creationTimestamp" "" $firstClaim) .lastTransitionTime) -}}
+        {{- $isDue = false -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
+{{- /* Without a pod, a refusal interrupts nothing. A release that has lost everything looks like a new one, so only the user can decide to form it. */ -}}
+{{- if and $hasCluster .Release.IsUpgrade .Values.formCluster (not (or $isDue $hasFormed (dig "status" "replicas" 0 $members))) -}}
+  {{- $hasClaims := false -}}
+  {{- range list 1 2 3 4 5 -}}
+    {{- $hasClaims = or $hasClaims (lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-%d" $name .)) -}}
+  {{- end -}}
+  {{- /* The pod's variables name a token that does not exist yet. `init` needs none, but beachctl must be able to read the file. */ -}}
+  {{- $token := ternary "" " --token-file=/etc/hostname" .Values.tls.requireClientCertificates -}}
+  {{- $init := printf "kubectl -n %s exec %s-1 -- beachctl%s --tls-cert=/tls/node/tls.crt --tls-key=/tls/node/tls.key init %s" $namespace $name $token (include "beachdb.members" . | replace "," " ") -}}
+  {{- $byHand := printf "upgrade with formCluster=false. If the cluster is new, wait until its pods run, and form it with: %s" $init -}}
+  {{- if and (eq .Release.Revision 2) (eq (lookup "v1" "Secret" $namespace (printf "sh.helm.release.v1.%s.v1" .Release.Name) | dig "metadata" "labels" "status" "") "failed") -}}
+    {{- fail (printf "The installation has failed, and an upgrade would neither form nor restore the cluster. Run `helm uninstall %s`, which keeps the members' volumes, and install again. Or %s" .Release.Name $byHand) -}}
+  {{- else if not (or $members $hasClaims) -}}
+    {{- fail (printf "%s has neither members nor volumes, and an upgrade cannot know whether it is new or has lost its data. To restore a backup, use `helm install`. Otherwise, %s" $name $byHand) -}}
   {{- end -}}
 {{- end -}}
 
 {{- if and $isDue .Values.formCluster -}}
 {{- $pod := include "beachdb.initPod" (set (omit .) "flag" "--wait=10m") | fromYaml -}}
-{{- /* This lookup is empty only under `helm template`, which has no rollbacks, and whose users would apply both hooks. */ -}}
-{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" -}}
+{{- /* `helm template` has no rollbacks, and its users would apply both hooks. */ -}}
+{{- if $hasCluster -}}
 {{- $source := dict "configMapKeyRef" (dict "name" (printf "%s-init" $name) "key" "flag") -}}
 {{- $pod = include "beachdb.initPod" (set (omit .) "flag" "$(FLAG)") | fromYaml -}}
 {{- $_ := set (first $pod.spec.containers) "env" (list (dict "name" "FLAG" "valueFrom" $source)) -}}

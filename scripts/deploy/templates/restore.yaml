@@ -43,8 +43,7 @@ metadata:
 spec:
   backoffLimit: 0
   template:
-    metadata:
-      labels: {{- include "beachdb.releaseLabels" . | nindent 8 }}
+    metadata: {{- include "beachdb.podMetadata" (set (omit .) "component" "restore") | nindent 6 }}
     spec:
       {{- include "beachdb.pod" . | nindent 6 }}
       {{- with $machine }}

@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "beachdb.name" . }}
+  name: {{ include "beachdb.name" . | quote }}
   {{- include "beachdb.metadata" . | nindent 2 }}
 spec:
   selector: {{- include "beachdb.memberLabels" . | nindent 4 }}

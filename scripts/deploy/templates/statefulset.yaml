@@ -7,7 +7,7 @@ The pod's template does not depend on `replicas` or `restore`, so a change of th
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ $name }}
+  name: {{ quote $name }}
   {{- include "beachdb.metadata" . | nindent 2 }}
 spec:
   replicas: {{ .Values.replicas }}
@@ -25,11 +25,7 @@ spec:
   selector:
     matchLabels: {{- include "beachdb.memberLabels" . | nindent 6 }}
   template:
-    metadata:
-      labels: {{- merge (include "beachdb.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+    metadata: {{- include "beachdb.podMetadata" (set (omit .) "component" "member") | nindent 6 }}
     spec:
       {{- include "beachdb.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: 30
@@ -47,6 +43,9 @@ spec:
       containers:
         - name: beachd
           {{- include "beachdb.container" . | nindent 10 }}
+          # A member derives its sizes from the memory limit only when it starts.
+          resizePolicy:
+            - {resourceName: memory, restartPolicy: RestartContainer}
           command:
             - beachd
             - --join
