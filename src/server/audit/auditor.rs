@@ -39,7 +39,7 @@ pub struct Auditor {
     clock: Arc<dyn Clock>,
     /// The commands that wait for their replies, by connection and request id. The node's
     /// admission bounds their number, and each has only a part of its request.
-    open: BTreeMap<(u64, u64), (Rule, Record)>,
+    open: BTreeMap<(u64, u64), (Rule, Box<Record>)>,
     /// Most commands have the user of the previous one, and share this name.
     last_user: Option<Arc<str>>,
 }
@@ -93,14 +93,14 @@ impl Auditor {
             self.last_user = name.map(Arc::from);
         }
         let record = Record::new(client, self.last_user.clone(), request);
-        self.open.insert((origin.conn, origin.request_id), (rule, record));
+        self.open.insert((origin.conn, origin.request_id), (rule, record.into()));
     }
 
     /// The node has checked a token, and its reply follows. `user` is the name of the login.
     pub fn checked_login(&mut self, origin: Origin, client: SocketAddr, user: Option<&str>) {
         let mut record = Record::new(client, user.map(Arc::from), Request::of_opcode(Opcode::Auth));
         record.is_authenticated = false;
-        self.open.insert((origin.conn, origin.request_id), (Rule::Always, record));
+        self.open.insert((origin.conn, origin.request_id), (Rule::Always, record.into()));
     }
 
     /// Takes each reply of the loop. `user` is the login of the connection.
@@ -117,7 +117,7 @@ impl Auditor {
             if record.user.is_none() && reply.code() == Some(ErrorCode::Unauthenticated) {
                 record.user = user.map(Arc::from);
             }
-            return self.finish(node, rule, record, Some((opcode, reply)));
+            return self.finish(node, rule, *record, Some((opcode, reply)));
         }
 
         // A request may lose its right while it waits, and the loop itself refuses some logins.
@@ -141,12 +141,12 @@ impl Auditor {
                 && origin.conn == conn
                 && let Some((rule, record)) = self.open.remove(&(conn, origin.request_id))
             {
-                self.finish(node, rule, record, Some((*opcode, reply)));
+                self.finish(node, rule, *record, Some((*opcode, reply)));
             }
         }
         let unanswered: Vec<_> = self.open.extract_if(requests, |_, _| true).collect();
         for (_, (rule, record)) in unanswered {
-            self.finish(node, rule, record, None);
+            self.finish(node, rule, *record, None);
         }
     }
 

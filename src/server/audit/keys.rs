@@ -3,6 +3,7 @@
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
+use smallvec::SmallVec;
 
 /// A line lists keys until they have this many bytes, and counts the others.
 const MAX_LISTED_BYTES: usize = 16 << 10;
@@ -69,10 +70,10 @@ impl<'a> Span<'a> {
     }
 }
 
-/// A list of spans in one allocation.
+/// A list of spans in at most one allocation. The writer's thread would be slow to free it.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
-    encoded: Vec<u8>,
+    encoded: SmallVec<[u8; 64]>,
     /// The number of spans that did not fit.
     omitted: u64,
     /// The most important access of all spans, including the omitted ones.
@@ -106,9 +107,9 @@ impl Keys {
 
         let end = span.end.unwrap_or_default();
         self.encoded.reserve(span.bytes());
-        self.encoded.extend([span.access as u8, span.end.is_some().into()]);
-        self.encoded.extend((span.start.len() as u16).to_be_bytes());
-        self.encoded.extend((end.len() as u16).to_be_bytes());
+        let ([a, b], [c, d]) =
+            ((span.start.len() as u16).to_be_bytes(), (end.len() as u16).to_be_bytes());
+        self.encoded.extend_from_slice(&[span.access as u8, span.end.is_some().into(), a, b, c, d]);
         self.encoded.extend_from_slice(span.start);
         self.encoded.extend_from_slice(end);
     }
@@ -166,8 +167,8 @@ impl Keys {
         self.omitted
     }
 
-    pub const fn memory_bytes(&self) -> usize {
-        self.encoded.capacity()
+    pub fn memory_bytes(&self) -> usize {
+        if self.encoded.spilled() { self.encoded.capacity() } else { 0 }
     }
 }
 

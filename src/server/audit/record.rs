@@ -104,15 +104,9 @@ impl Record {
     }
 
     /// Appends the fields after the time and the node, and ends the line.
-    pub(super) fn write_fields(&self, out: &mut String) -> fmt::Result {
+    pub(super) fn write_fields(&self, out: &mut String, last: &mut LastSender) -> fmt::Result {
         let Request { detail, keys, session, .. } = &self.request;
-        write!(out, ",\"region\":{},\"user\":", self.region)?;
-        match &self.user {
-            Some(user) => write_text(out, user)?,
-            None => out.push_str("null"),
-        }
-        let operation = self.request.operation();
-        write!(out, ",\"address\":\"{}\",\"operation\":\"{operation}\"", self.client)?;
+        out.extend([last.fields_of(self)?, self.request.operation(), "\""]);
         if !detail.is_empty() {
             out.push_str(",\"detail\":");
             write_text(out, detail)?;
@@ -130,7 +124,7 @@ impl Record {
             out.extend([",\"error\":\"", error.name(), "\""]);
         }
         if let Outcome::Ok(revision) = self.outcome {
-            write!(out, ",\"revision\":{revision}")?;
+            out.extend([",\"revision\":", itoa::Buffer::new().format(revision.0)]);
         }
         if let Some(deleted) = self.deleted {
             write!(out, ",\"deleted\":{deleted}")?;
@@ -142,6 +136,29 @@ impl Record {
             write!(out, ",\"repeats\":{}", self.repeats)?;
         }
         out.write_str("}\n")
+    }
+}
+
+/// The fields that name the sender of the last line. Under load, many lines in a row share them.
+#[derive(Debug, Default)]
+pub(super) struct LastSender {
+    sender: Option<(RegionId, Option<Arc<str>>, SocketAddr)>,
+    fields: String,
+}
+
+impl LastSender {
+    fn fields_of(&mut self, record: &Record) -> Result<&str, fmt::Error> {
+        let Record { region, user, client, .. } = record;
+        if self.sender.as_ref().is_none_or(|it| (&it.0, &it.1, &it.2) != (region, user, client)) {
+            self.sender = Some((*region, user.clone(), *client));
+            self.fields = format!(",\"region\":{region},\"user\":");
+            match user {
+                Some(user) => write_text(&mut self.fields, user)?,
+                None => self.fields.push_str("null"),
+            }
+            write!(self.fields, ",\"address\":\"{client}\",\"operation\":\"")?;
+        }
+        Ok(&self.fields)
     }
 }
 

@@ -28,7 +28,7 @@ fn delete(key: &[u8]) -> Record {
 
 fn line_of(record: &Record) -> String {
     let mut line = "{\"node\":1".to_owned();
-    record.write_fields(&mut line).unwrap();
+    record.write_fields(&mut line, &mut Default::default()).unwrap();
     line
 }
 

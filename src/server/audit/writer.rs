@@ -1,7 +1,7 @@
 //! [`AuditFile`]: the thread that formats the audit records, writes them, and rotates the file.
 
 use super::queue::{Dropped, Queue};
-use super::record::Record;
+use super::record::{LastSender, Record};
 use crate::ServerError;
 use crate::config::{Config, settings};
 use beachdb_base::Nanos;
@@ -107,6 +107,7 @@ pub(super) struct Writer {
     reported: Dropped,
     /// The beginning of the last line, with its time. Many lines share a millisecond.
     head: (u64, String),
+    sender: LastSender,
     is_failing: bool,
 }
 
@@ -124,6 +125,7 @@ impl Writer {
             chunk_lines: Dropped::default(),
             reported: Dropped::default(),
             head: (u64::MAX, String::new()),
+            sender: LastSender::default(),
             is_failing: false,
         }
     }
@@ -206,7 +208,7 @@ impl Writer {
     fn add(&mut self, record: &Record) -> bool {
         let start = self.chunk.len();
         self.begin_line(record.unix_ms);
-        record.write_fields(&mut self.chunk).expect("a String takes everything");
+        record.write_fields(&mut self.chunk, &mut self.sender).expect("a String takes everything");
 
         if record.is_refusal() && !record.is_authenticated && self.is_bounded() {
             let bytes = self.unauthenticated_bytes + (self.chunk.len() - start) as u64;

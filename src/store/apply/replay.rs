@@ -17,7 +17,9 @@ use beachdb_raft::Entry;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const MEMTABLE_BYTES: usize = 8 << 20;
+const MEMTABLE_BYTES: usize = 12 << 20;
+/// Entries wait while a second memtable is full, although the engine would take several more.
+const MOST_MEMTABLE_BYTES: u64 = 2 * MEMTABLE_BYTES as u64;
 const CACHE_BYTES: u64 = 8 << 20;
 /// The engine gets a turn after this many entries, even if it could take more.
 const ENTRIES_PER_TURN: u64 = 256;
@@ -140,7 +142,9 @@ impl Replay {
     }
 
     fn is_stalled(&self) -> bool {
-        self.machine.write_state() != WriteState::Ok || self.has_too_many_range_deletes()
+        self.machine.write_state() != WriteState::Ok
+            || self.machine.memtable_bytes() > MOST_MEMTABLE_BYTES
+            || self.has_too_many_range_deletes()
     }
 
     /// Passes the finished jobs to the engine.
