@@ -55,8 +55,8 @@ fields({{"string", "admin.address", "Peer address"}, {"uint8", "admin.kind", "Co
   {"uint64", "batch.client_id", "Client id"}, {"uint64", "batch.client_seq", "Client sequence"},
   {"uint16", "batch.conditions", "Conditions"}, {"uint32", "batch.ops", "Operations"},
   {"uint16", "batch.window", "Session window"}, {"uint8", "condition.kind", "Condition", base.HEX, {[1] = "absent",
-  [2] = "exists", [3] = "written under a sequence number"}}, {"uint64", "entry.index", "Index"},
-  {"bytes", "entry.payload", "Payload"}, {"uint64", "entry.term", "Term"},
+  [2] = "exists", [3] = "written under a sequence number"}}, {"uint64", "detail", "Lease or end of a batch"},
+  {"uint64", "entry.index", "Index"}, {"bytes", "entry.payload", "Payload"}, {"uint64", "entry.term", "Term"},
   {"uint32", "error.condition", "Failed condition"}, {"uint8", "error.effect", "Effect on the write", base.DEC,
   {[0] = "none", [1] = "not_applied", [2] = "applied", [3] = "unknown"}},
   {"string", "error.leader", "Leader's address"}, {"string", "error.message", "Message"},
@@ -162,6 +162,7 @@ LAYOUTS.batch = {{1, "version"}, {1, "flags"}, {2, "window", "batch.window"}, {4
   {"text", "leader", "error.leader", "leader"}, {0, "addresses"}, {"list", "addresses", {""}, {{0, "length"},
   {"text", "", "peer.client_address", "length"}}}}, [5] = {{0, "end"}, {"key", "end", "scan.end", "end"}}}}}}}}}}}}
 LAYOUTS.stale = {{8, "applied_index", "index"}, {8, "age_ms", "stale.age_ms"}}
+LAYOUTS.details = {{4, "details"}, {4}, {"list", "details", {""}, {{8, "number", "detail"}}}}
 LAYOUTS.error = {{4, "retry_after_ms", "error.retry_after_ms"}, {1, "effect", "error.effect"}, {1}, {2, "leader"},
   {"text", "leader", "error.leader", "leader"}, {"case", "status", "", {[29] = {{8, "index", "index"},
   {8, "applied", "applied"}, {8, "present", "error.present"}, {4, "condition", "error.condition"}, {4}},
@@ -657,6 +658,8 @@ local function frame(tvb, pinfo, root)
     local ok, shown = pcall(function()
       local n, s, at = { status = status }, {}, HEADER
       if is_reply and stale and not is_error then at = walk(LAYOUTS.stale, tvb, at, tree, n, s) end
+      local details = math.floor(tvb(6, 2):uint() / 8) % 2 == 1
+      if is_reply and details and not of_peer then at = walk(LAYOUTS.details, tvb, at, tree, n, s) end
       assert(walk(LAYOUTS[layout] or {}, tvb, at, tree, n, s) == tvb:len())
       if is_error then tree:add_proto_expert_info(failed) end
       return info(INFO[layout], s)

@@ -280,7 +280,9 @@ fn examples() -> Vec<(&'static str, Vec<u8>)> {
     let stale = Request::StaleGet { key: b"beach", snapshot: seq(0) };
     let staleness = Staleness { applied_index: LogIndex(12), age_ms: Some(40) };
     let aged = Response::Stale { staleness, answer: Box::new(value.clone()) };
+    let leased = value.clone().with_details(vec![7]);
     let examples = [
+        ("detailed-get-reply", reply(Opcode::Get, &leased, 3)),
         ("hello-request", request(&Request::Hello(hello_request), 1)),
         ("hello-reply", reply(Opcode::Hello, &Response::Hello(hello), 1)),
         ("ping-request", request(&Request::Ping, 2)),

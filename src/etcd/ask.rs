@@ -178,6 +178,15 @@ impl Ask {
             }
         };
         let user = Some(user);
-        node.submit(Command { id, operation, user, is_stale, received_at: now, deadline, bytes });
+        node.submit(Command {
+            id,
+            operation,
+            user,
+            is_stale,
+            wants_details: false,
+            received_at: now,
+            deadline,
+            bytes,
+        });
     }
 }

@@ -25,6 +25,8 @@ pub struct Command<'a> {
     pub user: Option<u64>,
     /// A read uses this node's state, without asking the leader.
     pub is_stale: bool,
+    /// The reply may be [`Detailed`](crate::Response::Detailed).
+    pub wants_details: bool,
     pub received_at: Nanos,
     pub deadline: Nanos,
     /// Its size on the wire.
@@ -148,7 +150,16 @@ impl<'a> Command<'a> {
                 | Request::StaleScan(_)
                 | Request::StaleTxn(_)
         );
-        Self { id, operation: request.into(), user: None, is_stale, received_at, deadline, bytes }
+        Self {
+            id,
+            operation: request.into(),
+            user: None,
+            is_stale,
+            wants_details: false,
+            received_at,
+            deadline,
+            bytes,
+        }
     }
 }
 

@@ -13,8 +13,8 @@
 
 use super::error::ErrorCode;
 use super::frame::{
-    self, CrcPolicy, Decoded, FLAG_EXPLAIN, FLAG_NO_CRC, FLAG_STALE, FrameHeader, HEADER_BYTES,
-    KNOWN_FLAGS,
+    self, CrcPolicy, Decoded, FLAG_DETAILS, FLAG_EXPLAIN, FLAG_NO_CRC, FLAG_STALE, FrameHeader,
+    HEADER_BYTES, KNOWN_FLAGS,
 };
 use super::peer::opcode::opcode_name;
 use super::peer::{self, PeerOpcode};
@@ -192,7 +192,12 @@ fn explain_header(rows: &mut Rows<'_>, h: &FrameHeader, crc: u32) {
     let flags = match h.flags {
         0 => "none".to_owned(),
         known if known & !KNOWN_FLAGS == 0 => {
-            let names = [(FLAG_NO_CRC, "NO_CRC"), (FLAG_STALE, "STALE"), (FLAG_EXPLAIN, "EXPLAIN")];
+            let names = [
+                (FLAG_NO_CRC, "NO_CRC"),
+                (FLAG_STALE, "STALE"),
+                (FLAG_EXPLAIN, "EXPLAIN"),
+                (FLAG_DETAILS, "DETAILS"),
+            ];
             let set = names.into_iter().filter(|(flag, _)| known & flag != 0);
             set.map(|(_, name)| name).collect::<Vec<_>>().join(" ")
         }
@@ -244,8 +249,10 @@ fn read_body(
         walk.fields(layout::ERROR);
         "ERROR"
     } else if let Some(layout) = layout::of(h.opcode) {
-        let stale = if is_reply && h.flags & FLAG_STALE != 0 { layout::STALE } else { &[] };
-        walk.fields(stale).and_then(|()| walk.fields(layout.body));
+        let flagged = |flag, fields| if is_reply && h.flags & flag != 0 { fields } else { &[][..] };
+        [flagged(FLAG_STALE, layout::STALE), flagged(FLAG_DETAILS, layout::DETAILS), layout.body]
+            .into_iter()
+            .try_for_each(|fields| walk.fields(fields));
         layout.kind
     } else {
         ""

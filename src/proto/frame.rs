@@ -29,8 +29,10 @@ pub const FLAG_NO_CRC: u16 = 0x0001;
 pub const FLAG_STALE: u16 = 0x0002;
 /// The server records what this read or write waits for, so that TRACE can report it.
 pub const FLAG_EXPLAIN: u16 = 0x0004;
+/// A GET or WATCH with this flag accepts details. In a reply with this flag, they precede the body.
+pub const FLAG_DETAILS: u16 = 0x0008;
 /// The flags this version knows.
-pub(crate) const KNOWN_FLAGS: u16 = FLAG_NO_CRC | FLAG_STALE | FLAG_EXPLAIN;
+pub(crate) const KNOWN_FLAGS: u16 = FLAG_NO_CRC | FLAG_STALE | FLAG_EXPLAIN | FLAG_DETAILS;
 
 const CRC_OFFSET: usize = 20;
 

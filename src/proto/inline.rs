@@ -550,6 +550,7 @@ fn render_line(out: &mut Vec<u8>, response: &Response) {
             )
             .as_bytes(),
         ),
+        Response::Detailed { answer, .. } => render_line(out, answer),
         Response::Stale { staleness, answer } => {
             render_line(out, answer);
             let age = staleness.age_ms.map_or_else(|| "never".to_owned(), |ms| ms.to_string());

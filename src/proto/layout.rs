@@ -51,7 +51,7 @@ pub(crate) mod tests;
 mod txn;
 
 pub(crate) use batch::BATCH;
-pub(crate) use client::{ERROR, STALE};
+pub(crate) use client::{DETAILS, ERROR, STALE};
 
 /// A field of a body.
 #[derive(Clone, Copy, Debug)]

@@ -84,7 +84,7 @@ pub fn found_bytes(response: &Response) -> usize {
         Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
         Response::Txn(result) => result.entry_bytes(),
         Response::Leases(reply) => reply.bytes(),
-        Response::Stale { answer, .. } => found_bytes(answer),
+        Response::Stale { answer, .. } | Response::Detailed { answer, .. } => found_bytes(answer),
         _ => 0,
     }
 }

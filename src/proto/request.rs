@@ -360,7 +360,7 @@ pub enum RequestError {
     /// A flag that this opcode cannot have.
     #[error(
         "{}: flags {found:#06x}, but bit 1 (STALE) is for GET, MULTI_GET, SCAN, and TXN, and bit 2 (EXPLAIN) for these and PUT, \
-         DELETE, and WRITE",
+         DELETE, and WRITE; bit 3 (DETAILS) is for GET and WATCH",
         opcode.name()
     )]
     Flags {
@@ -455,11 +455,19 @@ impl<'a> Request<'a> {
         )
     }
 
-    /// Decodes the body of a frame: as [`Request::decode`], and the flags STALE and EXPLAIN, which
-    /// only some may have.
+    /// Whether it may have [`frame::FLAG_DETAILS`].
+    #[must_use]
+    pub const fn has_details(&self) -> bool {
+        matches!(self.opcode(), Opcode::Get | Opcode::Watch)
+    }
+
+    /// Decodes the body of a frame: as [`Request::decode`], and the flags that only some requests
+    /// may have.
     pub fn decode_frame(header: &FrameHeader, body: &'a [u8]) -> Result<Self, RequestError> {
         let request = Self::decode(header.opcode, body)?;
-        if header.flags & frame::FLAG_EXPLAIN != 0 && !request.may_be_explained() {
+        if header.flags & frame::FLAG_EXPLAIN != 0 && !request.may_be_explained()
+            || header.flags & frame::FLAG_DETAILS != 0 && !request.has_details()
+        {
             return Err(RequestError::Flags { opcode: request.opcode(), found: header.flags });
         }
         match request {

@@ -3,7 +3,7 @@
 
 use super::body::{BodyError, MAX_BOUND_BYTES, Reader, padding, put_padded, put_u64s};
 use super::error::{ConditionFailed, Effect, ErrorCode, ErrorReply};
-use super::frame::{self, FLAG_EXPLAIN, FLAG_STALE, FrameHeader};
+use super::frame::{self, FLAG_DETAILS, FLAG_EXPLAIN, FLAG_STALE, FrameHeader};
 use super::lease::LeaseReply;
 use super::multi_get::MultiGetReply;
 use super::request::MAX_NAME_BYTES;
@@ -69,6 +69,13 @@ pub enum Response {
         /// How old.
         staleness: Staleness,
         /// A `Value`, `NotFound`, `Values`, `Scan`, or `Txn`.
+        answer: Box<Response>,
+    },
+    /// To GET and WATCH with flag DETAILS, if the answer has any.
+    Detailed {
+        /// The lease of a value, or the last sequence numbers of the changes' batches.
+        details: Vec<u64>,
+        /// A `Value` or `Changes`.
         answer: Box<Response>,
     },
     /// To STATUS: a JSON document.
@@ -172,6 +179,13 @@ impl HelloReply {
         self.server.rsplit_once(" region ")?.1.parse().ok().map(RegionId)
     }
 
+    /// Whether the server accepts [`FLAG_DETAILS`], as all do since version 0.6.
+    #[must_use]
+    pub fn has_details(&self) -> bool {
+        let version = self.server.strip_prefix("beachd ").unwrap_or_default();
+        version.split('.').map_while(|number| number.parse::<u32>().ok()).ge([0, 6])
+    }
+
     /// The same reply from a port that serves `region`.
     #[must_use]
     pub fn in_region(self, region: RegionId) -> Self {
@@ -248,8 +262,7 @@ impl Response {
             Self::Error(error) => error.code.status(),
             _ => 0,
         };
-        let flags = if matches!(self, Self::Stale { .. }) { FLAG_STALE } else { 0 };
-        let open = frame::begin(out, opcode | REPLY_BIT, flags, request_id, status);
+        let open = frame::begin(out, opcode | REPLY_BIT, self.flags(), request_id, status);
         self.encode_body(out);
         if let Err(too_large) = open.finish(out) {
             let effect = match self {
@@ -260,6 +273,39 @@ impl Response {
             let message = format!("the reply does not fit: {too_large}");
             Self::Error(ErrorReply::new(ErrorCode::Internal, effect, message))
                 .encode(out, opcode, request_id);
+        }
+    }
+
+    fn flags(&self) -> u16 {
+        match self {
+            Self::Stale { answer, .. } => FLAG_STALE | answer.flags(),
+            Self::Detailed { .. } => FLAG_DETAILS,
+            _ => 0,
+        }
+    }
+
+    /// The same answer with these details, unless there are none.
+    #[must_use]
+    pub fn with_details(self, details: Vec<u64>) -> Self {
+        if details.is_empty() { self } else { Self::Detailed { details, answer: self.into() } }
+    }
+
+    /// The answer without its details.
+    #[must_use]
+    pub fn plain(&self) -> &Self {
+        if let Self::Detailed { answer, .. } = self { answer } else { self }
+    }
+
+    /// Removes the details, even from a stale answer, and returns them.
+    pub fn take_details(&mut self) -> Vec<u64> {
+        match self {
+            Self::Stale { answer, .. } => answer.take_details(),
+            Self::Detailed { details, answer } => {
+                let details = std::mem::take(details);
+                *self = std::mem::replace(answer, Self::Pong);
+                details
+            }
+            _ => Vec::new(),
         }
     }
 
@@ -274,6 +320,12 @@ impl Response {
             Self::Stale { staleness, answer } => {
                 let age_ms = staleness.age_ms.unwrap_or(NEVER);
                 put_u64s(out, [staleness.applied_index.0, age_ms]);
+                answer.encode_body(out);
+            }
+            Self::Detailed { details, answer } => {
+                out.extend_from_slice(&(details.len() as u32).to_be_bytes());
+                out.extend_from_slice(&[0; 4]);
+                out.extend(details.iter().flat_map(|number| number.to_be_bytes()));
                 answer.encode_body(out);
             }
             Self::Written { index, first_seq, last_seq } => {
@@ -331,6 +383,9 @@ impl Response {
         if header.flags & FLAG_STALE != 0 {
             return decode_stale(header, &r);
         }
+        if header.flags & FLAG_DETAILS != 0 {
+            return decode_detailed(header, &r);
+        }
         if header.word != 0 {
             return decode_error(&r, header.word).map(Self::Error);
         }
@@ -384,6 +439,25 @@ fn decode_stale(header: &FrameHeader, r: &Reader<'_>) -> Result<Response, BodyEr
         .map_err(|e| BodyError { offset: e.offset.saturating_add(STALE_FIXED_BYTES), ..e })?;
     let age_ms = (age_ms != NEVER).then_some(age_ms);
     Ok(Response::Stale { staleness: Staleness { applied_index, age_ms }, answer: Box::new(answer) })
+}
+
+fn decode_detailed(header: &FrameHeader, r: &Reader<'_>) -> Result<Response, BodyError> {
+    let opcodes = [Opcode::Get, Opcode::Watch].map(|opcode| opcode.byte() | REPLY_BIT);
+    if header.word != 0 || !opcodes.contains(&header.opcode) {
+        let expected = "flag DETAILS only on a reply to GET or WATCH";
+        return Err(r.bad("frame flags", 0, expected, header.flags.into()));
+    }
+    r.len_at_least(8, "at least 8 more with flag DETAILS")?;
+    let count = r.u32(0) as usize;
+    if count == 0 || count >= r.body.len() / 8 || r.u32(4) != 0 {
+        return Err(r.bad("details", 0, "the number of those in the body, and 0", r.u64(0)));
+    }
+
+    let end = 8 + 8 * count;
+    let plain = FrameHeader { flags: header.flags & !FLAG_DETAILS, ..*header };
+    let answer = Response::decode_body(&plain, &r.body.slice(end..))
+        .map_err(|e| BodyError { offset: e.offset.saturating_add(end), ..e })?;
+    Ok(answer.with_details((8..end).step_by(8).map(|at| r.u64(at)).collect()))
 }
 
 /// Encodes an error that answers no request in particular; the connection is closed after it.

@@ -151,6 +151,32 @@ fn frame_header_is_checked_before_the_body_arrives() {
 }
 
 #[test]
+fn details_survive_a_stale_reply_and_must_fit_in_it() {
+    let (seq, value) = (SequenceNumber(3), Bytes::from_static(b"sand"));
+    let plain = Response::Value { seq, applied: seq, value };
+    let staleness = Staleness { applied_index: LogIndex(4), age_ms: None };
+    let stale = |answer: Response| Response::Stale { staleness, answer: answer.into() };
+    let mut bytes = Vec::new();
+    stale(plain.clone().with_details(vec![7, 8])).encode(&mut bytes, Opcode::Get.byte(), 1);
+
+    let Ok(Decoded::Frame { header, body, .. }) = decode(&bytes, CrcPolicy::Required) else {
+        panic!("not a frame")
+    };
+    let body = Bytes::copy_from_slice(body);
+    let mut decoded = Response::decode(&header, &body).unwrap();
+    assert_eq!((decoded.take_details(), decoded), (vec![7, 8], stale(plain)));
+    assert!((0..56).all(|len| Response::decode(&header, &body.slice(..len)).is_err()));
+}
+
+#[test]
+fn servers_have_details_since_their_version() {
+    let own = HelloReply::with_limits(beachdb_base::NodeId(1), "beach", 0);
+    let named = |server: &str| HelloReply { server: server.into(), ..own.clone() }.has_details();
+    assert!(own.has_details() && named("beachd 0.10.0") && named("beachd 1.0.0 region 2"));
+    assert!(!named("beachd 0.5.1 uid=7") && !named("another 7.0"));
+}
+
+#[test]
 fn frame_checksum_is_skipped_only_for_its_flag() {
     for flags in [0, frame::FLAG_STALE, frame::FLAG_EXPLAIN] {
         let unchecked = frame_with(flags | FLAG_NO_CRC, b"body");

@@ -46,6 +46,7 @@ impl<R: Recorder> Host for FakeHost<R> {
         &mut self,
         id: u64,
         request: Request<'_>,
+        _wants_details: bool,
         time: Range<Nanos>,
         bytes: usize,
     ) -> Receipt {

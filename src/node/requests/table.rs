@@ -72,6 +72,8 @@ pub(crate) struct Slot {
     pub admitted_at: Nanos,
     /// Its size on the wire.
     pub bytes: usize,
+    /// See [`Command::wants_details`].
+    pub wants_details: bool,
     /// Set at its admission.
     reservation: OnceCell<Reservation>,
     txn: OnceCell<Arc<DecodedTxn>>,
@@ -115,7 +117,10 @@ impl Slot {
             deadline = deadline.plus(watch.wait_ns());
         }
         let origin = Origin { conn, request_id: id };
-        Self::new(now, origin, user, command.operation.opcode(), received_at..deadline, bytes)
+        let mut slot =
+            Self::new(now, origin, user, command.operation.opcode(), received_at..deadline, bytes);
+        slot.wants_details = command.wants_details;
+        slot
     }
 
     /// `lifetime` runs from its arrival to its deadline.
@@ -138,6 +143,7 @@ impl Slot {
             received_at: lifetime.start,
             admitted_at: now,
             bytes,
+            wants_details: false,
             reservation: OnceCell::new(),
             txn: OnceCell::new(),
             path: RefCell::new(path),

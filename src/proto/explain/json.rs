@@ -143,6 +143,9 @@ pub fn frame_json(bytes: &[u8], crc: CrcPolicy) -> Result<Value, (ErrorCode, Str
     if header.flags & FLAG_STALE != 0 {
         out["stale"] = true.into();
     }
+    if header.flags & frame::FLAG_DETAILS != 0 {
+        out["with_details"] = true.into();
+    }
     if header.flags & FLAG_EXPLAIN != 0 {
         out["explain"] = true.into();
     }

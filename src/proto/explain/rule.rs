@@ -1,6 +1,6 @@
 //! Where the specification has the rule that a bad frame violates.
 
-use crate::frame::FLAG_STALE;
+use crate::frame::{FLAG_DETAILS, FLAG_STALE};
 use crate::{RequestError, layout};
 
 /// The rules for all frames.
@@ -21,6 +21,7 @@ pub(super) fn of_request(error: &RequestError) -> &'static str {
         RequestError::UnknownOpcode { .. } => FRAME,
         RequestError::PeerFrame { .. } => "proto-spec/peer.md, \"The frame\"",
         RequestError::Body { opcode, .. } => of_opcode(opcode.byte()),
+        RequestError::Flags { found, .. } if *found & FLAG_DETAILS != 0 => FRAME,
         RequestError::Flags { found, .. } if *found & FLAG_STALE == 0 => EXPLAINED,
         RequestError::Flags { .. } => "proto-spec/client.md, \"Stale reads\"",
         RequestError::Batch { .. } => BATCH,

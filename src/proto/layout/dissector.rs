@@ -1,7 +1,7 @@
 //! The tables of the Wireshark dissector, `proto-spec/beachdb.lua`. In their text, a tab is a place
 //! where a line may end.
 
-use super::{BATCH, Data, ERROR, Field, Kind, Nested, OTHERS, STALE, all};
+use super::{BATCH, DETAILS, Data, ERROR, Field, Kind, Nested, OTHERS, STALE, all};
 use crate::peer::PeerOpcode;
 use crate::{ErrorCode, Opcode};
 use std::collections::BTreeMap;
@@ -99,7 +99,9 @@ fn tables() -> String {
     let mut layouts = String::new();
     let nested = [Nested::Txn, Nested::Result].map(|nested| (name_of(nested), nested.fields()));
     for (name, fields) in
-        [("batch", BATCH), ("stale", STALE), ("error", ERROR)].into_iter().chain(nested)
+        [("batch", BATCH), ("stale", STALE), ("details", DETAILS), ("error", ERROR)]
+            .into_iter()
+            .chain(nested)
     {
         layouts += &format!("LAYOUTS.{name} = {}\n", layout(fields, &mut filters));
     }

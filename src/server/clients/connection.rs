@@ -264,7 +264,8 @@ impl Connection {
             Response::Value { .. }
             | Response::Values(_)
             | Response::Scan(_)
-            | Response::Stale { .. } => true,
+            | Response::Stale { .. }
+            | Response::Detailed { .. } => true,
             Response::Txn(result) if result.has_changes() => {
                 let message = "the transaction was applied, but its result has no space in the output: the client requests more than it reads";
                 let error = ErrorReply::new(ErrorCode::ReplyTooLarge, Effect::Applied, message);
@@ -801,8 +802,9 @@ impl Connection {
         }
         let deadline_ms = header.word;
         let time = self.lifetime(deadline_ms);
+        let wants_details = header.flags & frame::FLAG_DETAILS != 0;
         let Receipt { refusal, login } =
-            host.submit_request(id, request, time, header.length as usize);
+            host.submit_request(id, request, wants_details, time, header.length as usize);
         self.in_flight.refused += usize::from(refusal == Some(ErrorCode::Busy));
         if opcode == Opcode::Hello {
             self.has_failed_hello = refusal.is_some();

@@ -15,6 +15,7 @@ pub trait Host: NodePort {
         &mut self,
         id: u64,
         request: Request<'_>,
+        wants_details: bool,
         time: Range<Nanos>,
         bytes: usize,
     ) -> Receipt;

@@ -150,10 +150,13 @@ impl Host for Dispatcher<'_> {
         &mut self,
         id: u64,
         request: Request<'_>,
+        wants_details: bool,
         time: Range<Nanos>,
         bytes: usize,
     ) -> Receipt {
-        let login = self.dispatch(Command::of_request(id, request, time.start, time.end, bytes));
+        let mut command = Command::of_request(id, request, time.start, time.end, bytes);
+        command.wants_details = wants_details;
+        let login = self.dispatch(command);
         Receipt { refusal: self.refusal(id), login }
     }
 

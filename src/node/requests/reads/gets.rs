@@ -7,10 +7,11 @@ use crate::requests::context::Context;
 use crate::requests::gates::{self, Gate, STEP_BYTES};
 use crate::requests::table::{Slot, Ticket};
 use crate::requests::tasks::{self, with};
-use beachdb_base::SequenceNumber;
 use beachdb_base::limits::MAX_MULTI_GET_BYTES;
+use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_proto::{ErrorCode, MultiGetReply, Refusal, Response};
 use beachdb_store::kv::{DiskRead, Lookup, ReadFault, Versioned};
+use bytes::Bytes;
 use std::rc::Rc;
 
 /// Gets are classified only while at least this many reads wait for the disk.
@@ -26,12 +27,17 @@ pub(super) fn get(
 ) -> Result<(), Refusal> {
     let at = Snapshot::named(cx, ticket, snapshot)?.map(|state| state.0);
     let applied = at.unwrap_or_else(|| cx.replica.machine().last_seq());
-    let response = move |found| match found {
-        Some((seq, value)) => Response::Value { seq, applied, value },
+    let wants_details = ticket.wants_details;
+    let response = move |found: Option<(KeyVersion, _)>| match found {
+        Some((KeyVersion { modified, lease, .. }, value)) => {
+            let lease = (wants_details && lease != LeaseId::ZERO).then_some(lease.0);
+            Response::Value { seq: modified, applied, value }.with_details(Vec::from_iter(lease))
+        }
         None => Response::NotFound { applied },
     };
 
-    match cx.replica.machine().get(key, at).map_err(|fault| failed(cx, ticket, &fault))? {
+    let lookup = cx.replica.machine().get_versioned(key, at, usize::MAX);
+    match lookup.map_err(|fault| failed(cx, ticket, &fault))? {
         Lookup::Ready(found) => cx.finish(ticket, response(found)),
         Lookup::Disk(read) => {
             if cx.disk.len() >= LONG_QUEUE {
@@ -82,7 +88,7 @@ pub(super) async fn multi_get(ticket: &Slot, work: ReadWork) -> Result<Response,
     Ok(Response::Values(MultiGetReply { at, values: gathered.values }))
 }
 
-fn value_bytes(found: &Option<Versioned>) -> usize {
+fn value_bytes<T>(found: &Option<(T, Bytes)>) -> usize {
     found.as_ref().map_or(0, |(_, value)| value.len())
 }
 

@@ -653,8 +653,24 @@ fn check_again(cx: &Context, watch: &Watch) -> Result<(), Refusal> {
 }
 
 fn reply_with_changes(cx: &mut Context, watch: &Watch, changes: Changes) {
+    let ends = if watch.ticket.wants_details { batch_ends(cx, &changes) } else { Vec::new() };
     let response = Response::Changes { floor: cx.replica.first_change(), changes };
-    cx.finish(&watch.ticket, response);
+    cx.finish(&watch.ticket, response.with_details(ends));
+}
+
+/// The last sequence number of each batch that has one of these changes. Batches whose ends the
+/// timeline lacks count as one.
+fn batch_ends(cx: &Context, found: &Changes) -> Vec<u64> {
+    let timeline = cx.replica.rows().timeline();
+    let since = timeline.since().unwrap_or_else(|| cx.replica.machine().last_seq());
+    let known_from = since.max(cx.replica.first_change()).min(cx.replica.machine().last_seq());
+    let mut ends = Vec::new();
+    for change in &found.changes {
+        if ends.last().is_none_or(|end| *end < change.seq.0) {
+            ends.push(timeline.whole_after(change.seq.max(known_from)).0);
+        }
+    }
+    ends
 }
 
 /// Answers a watch without changes, if it has advanced since its arrival. The client's next request

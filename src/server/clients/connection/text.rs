@@ -114,7 +114,7 @@ impl Connection {
                 let id = overlap.map_or(INLINE_ID, |overlap| self.overlapping.add(overlap, line));
                 let bytes = line.len() as u32;
                 self.in_flight.insert(Unanswered { id, bytes, explain: false, is_watch: false });
-                host.submit_request(id, request, self.lifetime(0), line.len());
+                host.submit_request(id, request, false, self.lifetime(0), line.len());
             }
             Err(e) => self.write_text_error(now, e.reply()),
         }
