@@ -216,6 +216,8 @@ bugs! {
     RefusedWriteKeepsSeat: "a write that waits for its retry keeps its place in the session's window",
     StoredRefusalIsUnknown: "a retried write reports an unknown outcome, although its session has stored a refusal",
     ScanFollowsRedirect: "the redirect of another task's write moves an async scan away from its snapshot",
+    MirrorCutsBatch: "a mirror omits the last change of a batch",
+    RunIgnoresAbsentKey: "a retry closure does not conflict with the creation of a key that it has found absent",
     QuietWatchStays: "an async watch advances its position only with a change",
     ClientTriesOneAddress: "the client tries only the first address of a name",
     ClientNeverForwards: "the client follows redirects to a leader that it cannot reach, and never lets its node forward",

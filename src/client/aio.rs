@@ -53,7 +53,7 @@
 //! | A read | None |
 //! | A write | **It may still be applied**, at most once. Its place in the window becomes free |
 //! | [`Client::lock`], [`Client::campaign`] | The contender leaves the queue |
-//! | `next` of a [`Scan`], [`Watch`], or [`Observer`] | None. The next call returns the item |
+//! | `next` of a stream, and [`Mirror::changed`] | None. The next call returns the item |
 //! | A [`Lease`], [`Lock`], or [`Leader`] | A background task revokes its lease |
 //!
 //! Background tasks end with the runtime, and the lease then expires after its TTL. So await
@@ -74,7 +74,9 @@ pub(crate) mod client;
 mod driver;
 mod lease;
 mod lock;
+mod mirror;
 mod pump;
+mod run;
 pub(crate) mod runtime;
 mod session;
 mod steps;
@@ -88,6 +90,8 @@ mod wire;
 pub use client::Client;
 pub use lease::Lease;
 pub use lock::{Leader, Lock};
+pub use mirror::Mirror;
+pub use run::Transaction;
 pub use streams::{Observer, Scan, Watch};
 pub use txn::TxnBuilder;
 

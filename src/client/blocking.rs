@@ -89,7 +89,7 @@ impl Driver for Blocking {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> io::Result<()> {
-        thread::Builder::new().name("beachdb-leases".into()).spawn(|| block_on(task)).map(drop)
+        thread::Builder::new().name("beachdb-client".into()).spawn(|| block_on(task)).map(drop)
     }
 
     fn clean_up(&self, task: impl Future<Output = ()> + Send + 'static) {

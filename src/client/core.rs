@@ -16,6 +16,7 @@
 //! | `connection`, `inbox` | HELLO, the login, and the frames of the replies |
 //! | `call`, `attempt`, `deadline` | Attempts, retries, and their time |
 //! | `keys`, `session`, `scan`, `watch` | Reads and writes |
+//! | `mirror`, `run` | Copies of prefixes, and retry closures |
 //! | `lease`, `keeper`, `lifetime` | Leases and their renewals |
 //! | `lock`, `place`, `queue`, `election` | Locks and elections |
 //!
@@ -39,9 +40,11 @@ pub(crate) mod lease;
 pub(crate) mod lifetime;
 pub(crate) mod lineage;
 pub(crate) mod lock;
+pub(crate) mod mirror;
 pub(crate) mod place;
 mod queue;
 pub(crate) mod route;
+pub(crate) mod run;
 pub(crate) mod scan;
 pub(crate) mod session;
 pub(crate) mod signal;

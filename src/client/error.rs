@@ -73,6 +73,22 @@ pub enum ClientError {
         /// The key, as text with escapes.
         key: String,
     },
+    /// Other clients kept changing what a [closure](crate::run) had read. Nothing was written.
+    #[error(
+        "other clients changed the keys that were read, again and again until the timeout; nothing was written"
+    )]
+    Conflict,
+    /// The keys of a [mirror](crate::mirror) exceed its limit.
+    #[error(
+        "the prefix has more than the mirror's limit of {max_bytes} bytes; raise max_bytes in its options"
+    )]
+    MirrorFull {
+        /// The limit.
+        max_bytes: usize,
+    },
+    /// The call needs the ends of batches, which nodes report since version 0.6.
+    #[error("the node is too old to mark the ends of batches; upgrade it")]
+    OldNode,
 }
 
 impl ClientError {
@@ -92,10 +108,11 @@ impl ClientError {
             Self::Invalid(_)
             | Self::BadEndpoint { .. }
             | Self::NotSent { .. }
-            | Self::Lost { .. } => Effect::NotApplied,
+            | Self::Lost { .. }
+            | Self::Conflict => Effect::NotApplied,
             Self::Refused { reply, .. } => reply.effect,
             Self::Unknown { .. } => Effect::Unknown,
-            Self::NoAnswer { .. } => Effect::None,
+            Self::NoAnswer { .. } | Self::MirrorFull { .. } | Self::OldNode => Effect::None,
             Self::Protocol { effect, .. } => *effect,
         }
     }
@@ -124,12 +141,14 @@ impl ClientError {
     #[must_use]
     pub const fn safe_to_retry(&self) -> bool {
         match self {
-            Self::NotSent { .. } | Self::NoAnswer { .. } => true,
+            Self::NotSent { .. } | Self::NoAnswer { .. } | Self::Conflict => true,
             Self::Refused { reply, .. } => reply.safe_to_retry(),
             Self::Invalid(_)
             | Self::BadEndpoint { .. }
             | Self::Unknown { .. }
             | Self::Lost { .. }
+            | Self::MirrorFull { .. }
+            | Self::OldNode
             | Self::Protocol { .. } => false,
         }
     }

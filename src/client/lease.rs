@@ -20,11 +20,9 @@ pub use crate::core::lifetime::LeaseState;
 pub use handle::Lease;
 
 use crate::blocking::block_on;
-use crate::core::lease::is_not_found;
 use crate::{Client, ClientError, Session};
-use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, SequenceNumber};
-use beachdb_proto::{LeaseInfo, LeaseRequest};
+use beachdb_proto::LeaseInfo;
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -46,12 +44,7 @@ impl Client {
     /// Renews many leases with few requests, and returns an outcome for each, in order; see
     /// [`Client::renew_lease`].
     pub fn renew_leases(&mut self, ids: &[LeaseId]) -> Result<Vec<Option<LeaseInfo>>, ClientError> {
-        let mut core = self.core.as_one_call(Duration::ZERO);
-        let mut renewed = Vec::with_capacity(ids.len());
-        for ids in ids.chunks(MAX_REQUEST_LEASES) {
-            renewed.extend(block_on(core.renew_leases(ids))?);
-        }
-        Ok(renewed)
+        block_on(self.core.renew_leases(ids))
     }
 
     /// Ends a lease, and deletes its keys under one sequence number. The error is `LEASE_NOT_FOUND`
@@ -62,10 +55,7 @@ impl Client {
 
     /// Reads a lease. `None`: it has ended, or it was never granted.
     pub fn get_lease(&mut self, id: LeaseId) -> Result<Option<LeaseInfo>, ClientError> {
-        match block_on(self.core.call_lease(LeaseRequest::Get { id, with_keys: false })) {
-            Err(error) if is_not_found(&error) => Ok(None),
-            reply => Ok(Some(reply?.leases[0])),
-        }
+        Ok(block_on(self.core.get_lease(id, false))?.map(|(info, _)| info))
     }
 
     /// Reads a lease and its keys, in ascending order; see [`Client::get_lease`].
@@ -73,26 +63,13 @@ impl Client {
         &mut self,
         id: LeaseId,
     ) -> Result<Option<(LeaseInfo, Vec<Bytes>)>, ClientError> {
-        match block_on(self.core.call_lease(LeaseRequest::Get { id, with_keys: true })) {
-            Err(error) if is_not_found(&error) => Ok(None),
-            reply => reply.map(|reply| Some((reply.leases[0], reply.keys))),
-        }
+        block_on(self.core.get_lease(id, true))
     }
 
     /// Reads all leases that this user may use, by ascending id. A long list has several pages,
     /// which are not from one moment.
     pub fn list_leases(&mut self) -> Result<Vec<LeaseInfo>, ClientError> {
-        let mut leases: Vec<LeaseInfo> = Vec::new();
-        let mut core = self.core.as_one_call(Duration::ZERO);
-        loop {
-            let after = leases.last().map_or(LeaseId::ZERO, |last| last.id);
-            let page = block_on(core.call_lease(LeaseRequest::List { after }))?;
-            let is_last = !page.more || page.leases.is_empty();
-            leases.extend(page.leases);
-            if is_last {
-                return Ok(leases);
-            }
-        }
+        block_on(self.core.list_leases())
     }
 
     /// Sets a key that is deleted when `lease` ends, and returns the sequence number. A later put

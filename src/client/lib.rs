@@ -26,9 +26,11 @@
 //! | Read keys | [`Client::get`], [`Client::multi_get`], [`Client::scan`] |
 //! | Write keys | [`Client::put`], [`Client::delete`], [`Client::write`] |
 //! | Write only if a condition holds | [`Client::put_if`], [`txn`] |
+//! | Read and write in one transaction, with retries | [`run`] |
 //! | Keep many writes in flight | [`Client::write_many`], [`Pipeline`] |
 //! | Apply a write exactly once, even if its reply is lost | [`session`] |
 //! | Receive changes as they happen | [`watch`] |
+//! | Keep a local copy of a prefix | [`mirror`] |
 //! | Let keys expire | [`lease`] |
 //! | Let one process work at a time | [`lock`], [`election`] |
 //! | Store rows and columns | [`table`] |
@@ -117,10 +119,12 @@ mod inspection;
 pub mod lease;
 pub mod lock;
 mod login;
+pub mod mirror;
 mod names;
 mod peer_port;
 mod pipeline;
 pub mod regions;
+pub mod run;
 mod scan;
 pub mod session;
 pub mod table;
@@ -129,6 +133,7 @@ pub mod table;
 mod tests;
 mod tls_args;
 pub mod txn;
+mod variables;
 pub mod watch;
 
 /// Ids, batches, and conditions, which calls of this crate take.
@@ -149,12 +154,15 @@ pub use error::ClientError;
 pub use lease::{Lease, LeaseState};
 pub use lock::{Contender, Lock};
 pub use login::{Login, LoginArgs, LoginError};
+pub use mirror::{Mirror, MirrorOptions, View};
 pub use pipeline::{Pipeline, Ticket};
 pub use regions::Regions;
+pub use run::Transaction;
 pub use scan::{Scan, ScanOptions};
 pub use session::{Session, SessionState};
 pub use tls_args::TlsArgs;
 pub use txn::TxnBuilder;
+pub use variables::EnvError;
 pub use watch::{ChangesReply, Watch, WatchOptions};
 
 pub use beachdb_tls::{ClientTls, Identity, TlsError};
@@ -176,7 +184,7 @@ pub use {
 
 use crate::core::Caller;
 use crate::core::attempt::Subject;
-use crate::core::keys::{Write, check_key};
+use crate::core::keys::Write;
 use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_env::os::OsDisk;
@@ -252,6 +260,8 @@ pub struct Found {
     pub seq: SequenceNumber,
     /// The last operation applied when it was read.
     pub applied: SequenceNumber,
+    /// The key's lease, or [`LeaseId::ZERO`] if it has none. Nodes report it since version 0.6.
+    pub lease: LeaseId,
 }
 
 /// A write that is durable and applied. If the batch has only conditions, the first sequence number
@@ -355,10 +365,7 @@ impl Client {
 
     /// Asks whether the connection and the server's loop are alive.
     pub fn ping(&mut self) -> Result<(), ClientError> {
-        match self.call(&Request::Ping)? {
-            Response::Pong => Ok(()),
-            other => Err(self.core.unexpected(Opcode::Ping, &other)),
-        }
+        block_on(self.core.ping())
     }
 }
 
@@ -383,12 +390,7 @@ impl Client {
     /// Use it if the node has no leader, or if an old value is acceptable. The client does not look
     /// for a leader.
     pub fn get_stale(&mut self, key: &[u8]) -> Result<(Option<Found>, Staleness), ClientError> {
-        check_key(key)?;
-        let request = Request::StaleGet { key, snapshot: SequenceNumber::ZERO };
-        match self.call(&request)? {
-            Response::Stale { staleness, answer } => Ok((self.core.as_found(*answer)?, staleness)),
-            other => Err(self.core.unexpected(Opcode::Get, &other)),
-        }
+        block_on(self.core.get_stale(key))
     }
 
     /// Sets a key. When this returns `Ok`, it is durable on a majority and applied.
@@ -400,6 +402,12 @@ impl Client {
     /// and applied.
     pub fn delete(&mut self, key: &[u8]) -> Result<Written, ClientError> {
         self.send(Write::delete(key, None)?)
+    }
+
+    /// Deletes all keys that begin with `prefix`, however many they are. An empty prefix is
+    /// refused.
+    pub fn delete_prefix(&mut self, prefix: impl AsRef<[u8]>) -> Result<Written, ClientError> {
+        self.send(Write::delete_prefix(prefix.as_ref())?)
     }
 
     /// Applies a batch atomically. When this returns `Ok`, all of it is durable on a majority and
@@ -467,6 +475,11 @@ impl Client {
     /// the first page, and so fixes the moment. If that fails, the iterator returns the error.
     pub fn scan(&mut self, options: ScanOptions) -> Scan<'_> {
         Scan::new(scan::Source::Client(self), options)
+    }
+
+    /// The keys that begin with `prefix`; see [`Client::scan`].
+    pub fn scan_prefix(&mut self, prefix: impl AsRef<[u8]>) -> Scan<'_> {
+        self.scan(ScanOptions::prefix(prefix))
     }
 
     /// Many writes in flight at once, at most `window` of them; see [`Pipeline`].
@@ -578,14 +591,7 @@ impl Client {
 
     /// Makes a request whose reply is a JSON document.
     fn document(&mut self, request: &Request<'_>) -> Result<String, ClientError> {
-        match (request.opcode(), self.call(request)?) {
-            (Opcode::Status, Response::Status(json))
-            | (Opcode::Stats, Response::Stats(json))
-            | (Opcode::Members, Response::Members(json))
-            | (Opcode::Monitor, Response::Monitor(json))
-            | (Opcode::Users, Response::Users(json)) => Ok(json),
-            (opcode, other) => Err(self.core.unexpected(opcode, &other)),
-        }
+        block_on(self.core.document(request))
     }
 
     fn trace(&mut self, what: TraceRequest) -> Result<Bytes, ClientError> {

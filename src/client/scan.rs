@@ -32,14 +32,14 @@ pub struct ScanOptions {
 impl ScanOptions {
     /// Every key that begins with `prefix`.
     #[must_use]
-    pub fn prefix(prefix: &[u8]) -> Self {
-        Self { prefix: Some(prefix.to_vec()), ..Self::default() }
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        Self { prefix: Some(prefix.as_ref().to_vec()), ..Self::default() }
     }
 
     /// The keys from `start` up to but excluding `end`. An empty bound means no limit.
     #[must_use]
-    pub fn range(start: &[u8], end: &[u8]) -> Self {
-        Self { start: start.to_vec(), end: end.to_vec(), ..Self::default() }
+    pub fn range(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
+        Self { start: start.as_ref().to_vec(), end: end.as_ref().to_vec(), ..Self::default() }
     }
 }
 

@@ -4,15 +4,15 @@
 //! use beachdb_client::{Client, WatchOptions};
 //!
 //! let mut client = Client::connect("127.0.0.1:7400")?;
-//! for change in client.watch(WatchOptions::prefix(b"job/")) {
+//! for change in client.watch(WatchOptions::prefix("job/")) {
 //!     let change = change?; // waits for the next one
 //!     println!("{} {:?} {:?}", change.seq, change.key, change.kind);
 //! }
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
-//! To copy a range and keep the copy current, [scan](Client::scan) it, and then watch
-//! [from](WatchOptions::from) the number after [`Scan::snapshot`](super::Scan::snapshot).
+//! The iterator returns the changes of a batch one by one, and [`Watch::next_batch`] returns them
+//! together. To keep a copy of a prefix, use a [mirror](crate::mirror).
 //!
 //! Invariants:
 //! - A watch returns each change once, in the order of the sequence numbers, whatever happens to
@@ -57,20 +57,24 @@ impl WatchOptions {
 
     /// One key.
     #[must_use]
-    pub fn key(key: &[u8]) -> Self {
-        Self::range(key, &[key, b"\0"].concat())
+    pub fn key(key: impl AsRef<[u8]>) -> Self {
+        Self::range(&key, [key.as_ref(), b"\0"].concat())
     }
 
     /// Every key that begins with `prefix`.
     #[must_use]
-    pub fn prefix(prefix: &[u8]) -> Self {
-        Self::range(prefix, &prefix_end(prefix).unwrap_or_default())
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        Self::range(&prefix, prefix_end(prefix.as_ref()).unwrap_or_default())
     }
 
     /// The keys from `start` up to but excluding `end`. An empty bound means no limit.
     #[must_use]
-    pub fn range(start: &[u8], end: &[u8]) -> Self {
-        Self { start: start.to_vec(), end: end.to_vec(), from: SequenceNumber::ZERO }
+    pub fn range(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
+        Self {
+            start: start.as_ref().to_vec(),
+            end: end.as_ref().to_vec(),
+            from: SequenceNumber::ZERO,
+        }
     }
 
     /// Begins with the changes of this sequence number. 0, the default, means from now on.
@@ -140,6 +144,16 @@ impl Client {
         Watch { client: self, watcher }
     }
 
+    /// Watches one key from now on.
+    pub fn watch_key(&mut self, key: impl AsRef<[u8]>) -> Watch<'_> {
+        self.watch(WatchOptions::key(key))
+    }
+
+    /// Watches the keys that begin with `prefix` from now on.
+    pub fn watch_prefix(&mut self, prefix: impl AsRef<[u8]>) -> Watch<'_> {
+        self.watch(WatchOptions::prefix(prefix))
+    }
+
     /// Returns the changes up to now that fit in one reply. The next call begins after
     /// [`Changes::through`]. A request from 0 returns only the sequence numbers, without changes.
     pub fn changes(&mut self, options: &WatchOptions) -> Result<ChangesReply, ClientError> {
@@ -148,6 +162,13 @@ impl Client {
 }
 
 impl Watch<'_> {
+    /// Waits for the next batch or transaction that changes the range, and returns all its changes
+    /// in the range. Use it instead of the iterator if several keys must change together. Batches
+    /// at the very start of the history may arrive as one.
+    pub fn next_batch(&mut self) -> Option<Result<Vec<Change>, ClientError>> {
+        block_on(self.watcher.next(&mut self.client.core, Watcher::pop_batch))
+    }
+
     /// Waits a few seconds for changes, and returns those that there are, perhaps none. It never
     /// separates the changes of a transaction. After an error that is [safe to
     /// retry](ClientError::safe_to_retry), call it again. A watch that [has
@@ -179,7 +200,7 @@ impl Iterator for Watch<'_> {
     type Item = Result<Change, ClientError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        block_on(self.watcher.next(&mut self.client.core))
+        block_on(self.watcher.next(&mut self.client.core, |watcher| watcher.pop().map(Ok)))
     }
 }
 

@@ -4,6 +4,7 @@ mod aio;
 mod forwarding;
 mod identity;
 mod requests;
+mod services;
 
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};

@@ -12,7 +12,7 @@ use crate::{
     ClientError, ClientOptions, Effect, Expect, Found, SequenceNumber, WriteBatch, Written, locked,
 };
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb_proto::{KeyList, MultiGetReply};
+use beachdb_proto::{KeyList, MultiGetReply, Request, Staleness};
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -115,8 +115,39 @@ impl Client {
     /// Reads several keys at one moment, at most
     /// [`MAX_MULTI_GET_KEYS`](beachdb_base::limits::MAX_MULTI_GET_KEYS).
     pub async fn multi_get(&self, keys: &[impl AsRef<[u8]>]) -> Result<MultiGetReply, ClientError> {
+        self.multi_get_at(keys, SequenceNumber::ZERO).await
+    }
+
+    /// Reads several keys at a read snapshot; see [`Client::get_at`].
+    pub async fn multi_get_at(
+        &self,
+        keys: &[impl AsRef<[u8]>],
+        snapshot: SequenceNumber,
+    ) -> Result<MultiGetReply, ClientError> {
         let (mut caller, keys) = (self.caller(), KeyList::of(keys.iter().map(AsRef::as_ref))?);
-        self.read(async move { caller.multi_get_at(&keys, SequenceNumber::ZERO).await }).await
+        self.read(async move { caller.multi_get_at(&keys, snapshot).await }).await
+    }
+
+    /// Reads a key from the connected node's state, however old it is, and also returns its age.
+    /// It works without a leader.
+    pub async fn get_stale(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<(Option<Found>, Staleness), ClientError> {
+        let (mut caller, key) = (self.caller(), key.as_ref().to_vec());
+        self.read(async move { caller.get_stale(&key).await }).await
+    }
+
+    /// The connected node's state, as a JSON document.
+    pub async fn status(&self) -> Result<String, ClientError> {
+        let mut caller = self.caller();
+        self.read(async move { caller.document(&Request::Status).await }).await
+    }
+
+    /// Asks whether the connection and the server's loop are alive.
+    pub async fn ping(&self) -> Result<(), ClientError> {
+        let mut caller = self.caller();
+        self.read(async move { caller.ping().await }).await
     }
 }
 
@@ -160,6 +191,12 @@ impl Client {
         expect: Expect,
     ) -> Result<Written, ClientError> {
         self.send(Write::delete(key.as_ref(), Some(expect))?).await
+    }
+
+    /// Deletes all keys that begin with `prefix`, however many they are. An empty prefix is
+    /// refused. If the future is dropped, the write may still be applied, at most once.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Written, ClientError> {
+        self.send(Write::delete_prefix(prefix.as_ref())?).await
     }
 
     /// Applies a batch atomically. If the future is dropped, the batch may still be applied, at

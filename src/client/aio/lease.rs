@@ -4,7 +4,7 @@ use super::Client;
 use super::call::Call;
 use super::driver::Tasks;
 use crate::core::lease::KeptLease;
-use crate::{ClientError, LeaseId, LeaseState, SequenceNumber};
+use crate::{Bytes, ClientError, LeaseId, LeaseInfo, LeaseState, SequenceNumber};
 use std::fmt;
 use std::time::Duration;
 
@@ -35,6 +35,56 @@ impl Client {
         // A handle that is dropped inside the call would revoke the lease.
         let (renewal, caller) = renewal.await?;
         renewal.map(|(sent, info)| KeptLease::new(&caller, sent, info).map(Lease)).transpose()
+    }
+
+    /// Begins a lease that ends after `ttl`, unless the caller renews it; see
+    /// [`crate::Client::grant_lease`].
+    pub async fn grant_lease(&self, ttl: Duration) -> Result<LeaseInfo, ClientError> {
+        let mut caller = self.caller();
+        self.read(async move { caller.grant_lease(ttl).await }).await
+    }
+
+    /// Gives a lease its whole TTL again. Returns `None` if it has ended.
+    pub async fn renew_lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>, ClientError> {
+        Ok(self.renew_leases(&[id]).await?[0])
+    }
+
+    /// Renews many leases with few requests, and returns an outcome for each, in order.
+    pub async fn renew_leases(
+        &self,
+        ids: &[LeaseId],
+    ) -> Result<Vec<Option<LeaseInfo>>, ClientError> {
+        let (mut caller, ids) = (self.caller(), ids.to_vec());
+        self.read(async move { caller.renew_leases(&ids).await }).await
+    }
+
+    /// Ends a lease, and deletes its keys. The error is `LEASE_NOT_FOUND` if the lease had ended
+    /// before. If the future is dropped, the revocation continues.
+    pub async fn revoke_lease(&self, id: LeaseId) -> Result<(), ClientError> {
+        let mut caller = self.caller();
+        let (driver, timeout) = (caller.driver.clone(), caller.timeout);
+        Call::detached(&driver, timeout, async move { caller.revoke_lease(id).await }).await
+    }
+
+    /// Reads a lease. Returns `None` if it has ended, or was never granted.
+    pub async fn get_lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>, ClientError> {
+        let mut caller = self.caller();
+        Ok(self.read(async move { caller.get_lease(id, false).await }).await?.map(|(info, _)| info))
+    }
+
+    /// Reads a lease and its keys, in ascending order.
+    pub async fn get_lease_with_keys(
+        &self,
+        id: LeaseId,
+    ) -> Result<Option<(LeaseInfo, Vec<Bytes>)>, ClientError> {
+        let mut caller = self.caller();
+        self.read(async move { caller.get_lease(id, true).await }).await
+    }
+
+    /// Reads all leases that this user may use, by ascending id.
+    pub async fn list_leases(&self) -> Result<Vec<LeaseInfo>, ClientError> {
+        let mut caller = self.caller();
+        self.read(async move { caller.list_leases().await }).await
     }
 
     /// Sets a key that is deleted when `lease` ends, and returns the sequence number. If the future

@@ -62,16 +62,19 @@ impl<S: Source> Steps<S> {
     }
 
     /// The source, unless a step has it.
-    pub fn source(&self) -> Option<&S> {
-        if let Self::Idle(reader) = self { Some(&reader.source) } else { None }
+    pub fn source(&mut self) -> Option<&mut S> {
+        if let Self::Idle(reader) = self { Some(&mut reader.source) } else { None }
     }
 
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Next<S::Item>> {
-        if let Self::Idle(reader) = self
-            && let Poll::Ready(next) = reader.source.ready()
-        {
-            return Poll::Ready(next);
+        match self.source().map(S::ready) {
+            Some(Poll::Ready(next)) => Poll::Ready(next),
+            _ => self.poll_fetch(context),
         }
+    }
+
+    /// Makes one request, or continues to wait for it.
+    pub fn poll_fetch(&mut self, context: &mut Context<'_>) -> Poll<Next<S::Item>> {
         *self = match std::mem::replace(self, Self::Over) {
             Self::Idle(reader) => Self::Fetching(reader.fetch()),
             other => other,

@@ -7,7 +7,9 @@ use crate::core::election::LeaderWatcher;
 use crate::core::scan::Pager;
 use crate::core::watch::Watcher;
 use crate::core::{Caller, Driver};
-use crate::{Change, ClientError, Entry, ScanEntry, ScanOptions, SequenceNumber, WatchOptions};
+use crate::{
+    Change, ChangesReply, ClientError, Entry, ScanEntry, ScanOptions, SequenceNumber, WatchOptions,
+};
 use beachdb_base::planted;
 use futures_core::Stream;
 use std::future::poll_fn;
@@ -66,39 +68,12 @@ impl Client {
 
     /// Reads the keys that begin with `prefix`; see [`Client::scan`].
     pub async fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Scan, ClientError> {
-        self.scan(ScanOptions::prefix(prefix.as_ref())).await
+        self.scan(ScanOptions::prefix(prefix)).await
     }
 
     /// Watches a range. Without [a position](WatchOptions::from), the watch returns every change
     /// made after this call returns.
-    ///
-    /// To keep a copy of a range current, scan it, and then watch from the next number:
-    ///
-    /// ```
-    /// use beachdb_client::{ChangeKind, ClientError, WatchOptions, aio::Client};
-    /// use std::collections::BTreeMap;
-    ///
-    /// async fn mirror(client: &Client) -> Result<(), ClientError> {
-    ///     let mut copy = BTreeMap::new();
-    ///     let mut scan = client.scan_prefix("jobs/").await?;
-    ///     while let Some(entry) = scan.next().await.transpose()? {
-    ///         copy.insert(entry.key, entry.value);
-    ///     }
-    ///
-    ///     let options = WatchOptions::prefix(b"jobs/").from(scan.snapshot().next());
-    ///     let mut watch = client.watch(options).await?;
-    ///     while let Some(change) = watch.next().await.transpose()? {
-    ///         match change.kind {
-    ///             ChangeKind::Put { value, .. } => drop(copy.insert(change.key, value)),
-    ///             ChangeKind::Delete => drop(copy.remove(&change.key)),
-    ///             ChangeKind::DeleteRange { end } => {
-    ///                 copy.retain(|key, _| *key < change.key || (!end.is_empty() && *key >= end));
-    ///             }
-    ///         }
-    ///     }
-    ///     Ok(())
-    /// }
-    /// ```
+    /// To keep a copy of a prefix, use [`Client::mirror`].
     pub async fn watch(&self, options: WatchOptions) -> Result<Watch, ClientError> {
         options.check()?;
         let mut caller = self.waiting_caller();
@@ -110,14 +85,20 @@ impl Client {
         .await
     }
 
+    /// Returns the changes up to now that fit in one reply; see [`crate::Client::changes`].
+    pub async fn changes(&self, options: &WatchOptions) -> Result<ChangesReply, ClientError> {
+        let (mut caller, options) = (self.caller(), options.clone());
+        self.read(async move { caller.changes(&options).await }).await
+    }
+
     /// Watches one key from now on.
     pub async fn watch_key(&self, key: impl AsRef<[u8]>) -> Result<Watch, ClientError> {
-        self.watch(WatchOptions::key(key.as_ref())).await
+        self.watch(WatchOptions::key(key)).await
     }
 
     /// Watches the keys that begin with `prefix` from now on.
     pub async fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, ClientError> {
-        self.watch(WatchOptions::prefix(prefix.as_ref())).await
+        self.watch(WatchOptions::prefix(prefix)).await
     }
 }
 
@@ -159,6 +140,25 @@ impl Watch {
     /// Waits for the next change. If the future is dropped, the next call returns that change.
     pub async fn next(&mut self) -> Option<Result<Change, ClientError>> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Waits for the next batch or transaction that changes the range, and returns all its changes
+    /// in the range; see [`crate::Watch::next_batch`]. If the future is dropped, the next call
+    /// returns that batch.
+    pub async fn next_batch(&mut self) -> Option<Result<Vec<Change>, ClientError>> {
+        poll_fn(|context| {
+            let next = match self.steps.source().and_then(Watcher::pop_batch) {
+                None => self.steps.poll_fetch(context).map_ok(|change| vec![change]),
+                batch => Poll::Ready(batch),
+            };
+            match (&next, self.steps.source()) {
+                (Poll::Ready(Some(Err(_))), _) => self.steps = Steps::Over,
+                (_, Some(watcher)) => self.next_seq = watcher.next_seq(),
+                (_, None) => {}
+            }
+            next
+        })
+        .await
     }
 
     /// The sequence number from which another watch continues this one. If this watch has returned

@@ -49,6 +49,9 @@ impl TxnBuilder {
         /// Requires that `key` was last set under this sequence number, which a get, a scan, or a
         /// watch has returned.
         if_seq(key; seq: SequenceNumber);
+        /// Requires that `key` has this lease. [`LeaseId::ZERO`] holds for a key without a lease,
+        /// and for a missing key.
+        if_lease(key; lease: LeaseId);
         /// Adds a [`Compare`] of any kind, or several, such as the [guard of a
         /// lock](super::Lock::guard).
         compare(; compares: impl Into<Vec<Compare>>);
@@ -62,14 +65,20 @@ impl TxnBuilder {
         /// Sets the value of a key and keeps its lease. The transaction fails with `KEY_NOT_FOUND`
         /// if the key does not exist.
         update(key, value);
+        /// Sets the lease of a key and keeps its value; [`LeaseId::ZERO`] detaches the key.
+        update_lease(key; lease: LeaseId);
         /// Deletes a key.
         delete(key);
         /// Deletes each key that begins with `prefix`, and counts them.
         delete_prefix(prefix);
         /// Reads a key.
         get(key);
+        /// Reads a key as of a read snapshot (0 = now).
+        get_at(key; snapshot: SequenceNumber);
         /// Reads the keys that begin with `prefix`.
         scan_prefix(prefix);
+        /// Reads the keys that begin with `prefix` as of a read snapshot (0 = now).
+        scan_prefix_at(prefix; snapshot: SequenceNumber);
         /// Counts the keys that begin with `prefix`.
         count_prefix(prefix);
         /// Adds any operation, such as another transaction.

@@ -7,7 +7,7 @@ use crate::ClientError;
 use beachdb_base::Nanos;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::query::Query;
-use beachdb_proto::frame::FLAG_EXPLAIN;
+use beachdb_proto::frame::{FLAG_DETAILS, FLAG_EXPLAIN};
 use beachdb_proto::named_leader;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
 use std::time::Duration;
@@ -150,7 +150,8 @@ impl<D: Driver> Caller<D> {
                 self.after_refusal(&reply);
                 Err(self.refused(reply))
             }
-            Ok(response) => {
+            Ok(mut response) => {
+                self.details = response.take_details();
                 self.answered(Subject::of(request));
                 self.check_home(lost).map(|()| response)
             }
@@ -166,7 +167,21 @@ impl<D: Driver> Caller<D> {
     }
 
     pub fn flags_of(&self, request: &Request<'_>) -> u16 {
-        if self.explains && request.may_be_explained() { FLAG_EXPLAIN } else { 0 }
+        let explain = if self.explains && request.may_be_explained() { FLAG_EXPLAIN } else { 0 };
+        if request.has_details() && self.has_details() { explain | FLAG_DETAILS } else { explain }
+    }
+
+    fn has_details(&self) -> bool {
+        self.connection.as_ref().is_some_and(|connection| connection.hello().has_details())
+    }
+
+    /// Fails if the node of the last reply sends no details. The next call asks another one.
+    pub(super) fn check_details(&mut self) -> Result<(), ClientError> {
+        if self.connection.is_none() || self.has_details() {
+            return Ok(());
+        }
+        self.leave_node();
+        Err(ClientError::OldNode)
     }
 
     /// Records that a request has succeeded.

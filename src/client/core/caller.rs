@@ -26,6 +26,8 @@ pub(crate) struct Caller<D: Driver> {
     pub seen_move: u64,
     pub retries: u64,
     pub explains: bool,
+    /// The [details](beachdb_proto::Response::Detailed) of the last reply.
+    pub(super) details: Vec<u64>,
     /// Set if a router owns this caller.
     pub binding: Option<Binding>,
     pub home: Home,
@@ -77,6 +79,7 @@ impl<D: Driver> Caller<D> {
             seen_move: 0,
             retries: 0,
             explains: false,
+            details: Vec::new(),
             binding: None,
             home,
             unreachable_since: None,

@@ -124,7 +124,9 @@ fn separate(response: &mut Response, bytes: usize) {
                 }
             }
         }
-        Response::Stale { answer, .. } => separate(answer, bytes),
+        Response::Stale { answer, .. } | Response::Detailed { answer, .. } => {
+            separate(answer, bytes)
+        }
         _ => {}
     }
 }

@@ -2,12 +2,12 @@
 
 use super::{Caller, Driver};
 use crate::{ClientError, Found, Written};
-use beachdb_base::SequenceNumber;
-use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
+use beachdb_base::batch::{BatchError, BatchRef, WriteBatch, prefix_end};
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_KEY_BYTES};
 use beachdb_base::txn::{Txn, TxnResult};
-use beachdb_proto::{KeyList, MultiGetReply, Opcode, Request, Response};
+use beachdb_base::{LeaseId, SequenceNumber};
+use beachdb_proto::{KeyList, MultiGetReply, Opcode, Request, Response, Staleness};
 use std::borrow::Cow;
 
 /// A write that is within the limits, and ready to be sent.
@@ -28,6 +28,14 @@ impl<'b> Write<'b> {
         let mut batch = WriteBatch::new();
         batch.delete(key)?;
         Self::of_key(Opcode::Delete, batch, key, expect)
+    }
+
+    /// An empty prefix is refused, because an unset variable would delete all keys.
+    pub fn delete_prefix(prefix: &[u8]) -> Result<Self, ClientError> {
+        check_key(prefix)?;
+        let mut batch = WriteBatch::new();
+        batch.delete_range(prefix, &prefix_end(prefix).unwrap_or_default())?;
+        Self::batch(Cow::Owned(batch))
     }
 
     pub fn batch(batch: Cow<'b, WriteBatch>) -> Result<Self, ClientError> {
@@ -100,16 +108,61 @@ impl<D: Driver> Caller<D> {
         key: &[u8],
         snapshot: SequenceNumber,
     ) -> Result<Option<Found>, ClientError> {
+        Ok(self.get_with_revision(key, snapshot).await?.0)
+    }
+
+    /// Also returns the revision that the read has seen.
+    pub(super) async fn get_with_revision(
+        &mut self,
+        key: &[u8],
+        snapshot: SequenceNumber,
+    ) -> Result<(Option<Found>, SequenceNumber), ClientError> {
         check_key(key)?;
         let response = self.call(&Request::Get { key, snapshot }).await?;
         self.as_found(response)
     }
 
-    pub fn as_found(&mut self, response: Response) -> Result<Option<Found>, ClientError> {
-        match response {
-            Response::Value { seq, applied, value } => Ok(Some(Found { value, seq, applied })),
-            Response::NotFound { .. } => Ok(None),
+    pub async fn get_stale(
+        &mut self,
+        key: &[u8],
+    ) -> Result<(Option<Found>, Staleness), ClientError> {
+        check_key(key)?;
+        match self.call(&Request::StaleGet { key, snapshot: SequenceNumber::ZERO }).await? {
+            Response::Stale { staleness, answer } => Ok((self.as_found(*answer)?.0, staleness)),
             other => Err(self.unexpected(Opcode::Get, &other)),
+        }
+    }
+
+    fn as_found(
+        &mut self,
+        response: Response,
+    ) -> Result<(Option<Found>, SequenceNumber), ClientError> {
+        match response {
+            Response::Value { seq, applied, value } => {
+                let lease = self.details.pop().map_or(LeaseId::ZERO, LeaseId);
+                Ok((Some(Found { value, seq, applied, lease }), applied))
+            }
+            Response::NotFound { applied } => Ok((None, applied)),
+            other => Err(self.unexpected(Opcode::Get, &other)),
+        }
+    }
+
+    /// Makes a request whose reply is a JSON document.
+    pub async fn document(&mut self, request: &Request<'_>) -> Result<String, ClientError> {
+        match (request.opcode(), self.call(request).await?) {
+            (Opcode::Status, Response::Status(json))
+            | (Opcode::Stats, Response::Stats(json))
+            | (Opcode::Members, Response::Members(json))
+            | (Opcode::Monitor, Response::Monitor(json))
+            | (Opcode::Users, Response::Users(json)) => Ok(json),
+            (opcode, other) => Err(self.unexpected(opcode, &other)),
+        }
+    }
+
+    pub async fn ping(&mut self) -> Result<(), ClientError> {
+        match self.call(&Request::Ping).await? {
+            Response::Pong => Ok(()),
+            other => Err(self.unexpected(Opcode::Ping, &other)),
         }
     }
 

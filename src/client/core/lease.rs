@@ -7,9 +7,10 @@ use super::place::Place;
 use super::signal::Signal;
 use super::{Caller, Driver};
 use crate::{ClientError, locked};
-use beachdb_base::limits::MAX_LEASE_TTL_MS;
+use beachdb_base::limits::{MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_proto::{ErrorCode, LeaseIds, LeaseInfo, LeaseReply, LeaseRequest, Request, Response};
+use bytes::Bytes;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -23,14 +24,45 @@ impl<D: Driver> Caller<D> {
         Ok(self.as_leases(&request, response)?.leases[0])
     }
 
-    /// Renews as many leases as fit in one request. `None` is a lease that has ended.
+    /// `None` is a lease that has ended.
     pub async fn renew_leases(
         &mut self,
         ids: &[LeaseId],
     ) -> Result<Vec<Option<LeaseInfo>>, ClientError> {
-        let ids: Vec<_> = ids.iter().map(|id| id.0.to_be_bytes()).collect();
-        let reply = self.call_lease(LeaseRequest::Renew(LeaseIds::new(&ids))).await?;
-        Ok(reply.leases.into_iter().map(|info| (info.ttl_ms > 0).then_some(info)).collect())
+        let mut caller = self.as_one_call(Duration::ZERO);
+        let mut renewed = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(MAX_REQUEST_LEASES) {
+            let ids: Vec<_> = ids.iter().map(|id| id.0.to_be_bytes()).collect();
+            let reply = caller.call_lease(LeaseRequest::Renew(LeaseIds::new(&ids))).await?;
+            renewed.extend(reply.leases.into_iter().map(|info| (info.ttl_ms > 0).then_some(info)));
+        }
+        Ok(renewed)
+    }
+
+    /// Reads a lease, and perhaps its keys. `None` is a lease that does not exist.
+    pub async fn get_lease(
+        &mut self,
+        id: LeaseId,
+        with_keys: bool,
+    ) -> Result<Option<(LeaseInfo, Vec<Bytes>)>, ClientError> {
+        match self.call_lease(LeaseRequest::Get { id, with_keys }).await {
+            Err(error) if is_not_found(&error) => Ok(None),
+            reply => reply.map(|reply| Some((reply.leases[0], reply.keys))),
+        }
+    }
+
+    pub async fn list_leases(&mut self) -> Result<Vec<LeaseInfo>, ClientError> {
+        let mut leases: Vec<LeaseInfo> = Vec::new();
+        let mut caller = self.as_one_call(Duration::ZERO);
+        loop {
+            let after = leases.last().map_or(LeaseId::ZERO, |last| last.id);
+            let page = caller.call_lease(LeaseRequest::List { after }).await?;
+            let is_last = !page.more || page.leases.is_empty();
+            leases.extend(page.leases);
+            if is_last {
+                return Ok(leases);
+            }
+        }
     }
 
     pub async fn revoke_lease(&mut self, id: LeaseId) -> Result<(), ClientError> {

@@ -12,6 +12,10 @@ use std::time::Duration;
 /// How long a node waits for a change before it replies that there is none.
 pub(crate) const WAIT_MS: u32 = 5_000;
 
+/// The wait of a request for changes that have already happened. It matters only at a node that
+/// lags, or if none of them is in the range.
+pub(super) const CATCH_UP: Duration = Duration::from_millis(5);
+
 /// Replies without changes before the watch checks that the node is up to date.
 const QUIET_REPLIES: u32 = 2;
 
@@ -21,6 +25,8 @@ pub(crate) struct Watcher {
     /// `from` is the first number that was not received.
     options: WatchOptions,
     received: VecDeque<Change>,
+    /// The last sequence numbers of their batches, in ascending order.
+    ends: VecDeque<SequenceNumber>,
     /// A node has answered.
     has_begun: bool,
     /// The last request was answered.
@@ -40,6 +46,7 @@ impl Watcher {
         Self {
             options,
             received: VecDeque::new(),
+            ends: VecDeque::new(),
             has_begun: false,
             is_calm: false,
             quiet_replies: 0,
@@ -70,12 +77,22 @@ impl Watcher {
         caller: &mut Caller<impl Driver>,
         time: Duration,
     ) -> Result<Vec<Change>, ClientError> {
+        if self.received.is_empty() {
+            self.fetch(caller, time).await?;
+        }
+        Ok(std::mem::take(&mut self.received).into())
+    }
+
+    /// Keeps the changes of one reply, for which the node waits at most `time`.
+    pub(super) async fn fetch(
+        &mut self,
+        caller: &mut Caller<impl Driver>,
+        time: Duration,
+    ) -> Result<(), ClientError> {
         if let Some(error) = self.take_start_failure() {
             return Err(error);
         }
-        if !self.received.is_empty() {
-            return Ok(std::mem::take(&mut self.received).into());
-        }
+        let time = if self.received.is_empty() { time } else { time.min(CATCH_UP) };
         let wait_ms = time.as_nanos().div_ceil(1_000_000).min(WAIT_MS.into()) as u32;
         let reply = self.ask(caller, wait_ms).await;
         let reply = reply.inspect_err(|e| self.pause = e.retry_after().max(LAST_BACKOFF))?;
@@ -83,9 +100,30 @@ impl Watcher {
         self.is_calm = true;
         let is_quiet = reply.changes.changes.is_empty();
         self.quiet_replies = if is_quiet { self.quiet_replies + 1 } else { 0 };
+
+        self.forget_ends();
+        let last = self.ends.back().copied();
+        let ends = std::mem::take(&mut caller.details).into_iter().map(SequenceNumber);
+        self.ends.extend(ends.filter(|end| Some(*end) > last));
+        self.received.extend(reply.changes.changes);
         // A node that lags has seen less than this watch.
         self.options.from = self.options.from.max(reply.changes.through.next());
-        Ok(reply.changes.changes)
+        Ok(())
+    }
+
+    /// Drops the ends of the batches that the user has taken.
+    fn forget_ends(&mut self) {
+        let next = self.next_seq();
+        self.ends.drain(..self.ends.partition_point(|end| *end < next));
+    }
+
+    /// The changes up to the end of the next batch, if all of them have arrived.
+    pub fn pop_batch(&mut self) -> Option<Result<Vec<Change>, ClientError>> {
+        self.received.front()?;
+        self.forget_ends();
+        let Some(end) = self.ends.front() else { return Some(Err(ClientError::OldNode)) };
+        let count = self.received.partition_point(|change| change.seq <= *end);
+        (*end < self.options.from).then(|| Ok(self.received.drain(..count).collect()))
     }
 
     /// The next change, if it has arrived.
@@ -93,33 +131,31 @@ impl Watcher {
         self.received.pop_front()
     }
 
-    /// Waits for the next change. An outage does not end a watch that has begun.
-    pub async fn next(
+    /// Waits until `take` has an item. An outage does not end a watch that has begun.
+    pub async fn next<T>(
         &mut self,
         caller: &mut Caller<impl Driver>,
-    ) -> Option<Result<Change, ClientError>> {
+        take: fn(&mut Self) -> Option<Result<T, ClientError>>,
+    ) -> Option<Result<T, ClientError>> {
         while !self.is_over {
-            if let Some(change) = self.pop() {
-                return Some(Ok(change));
-            }
-            if let Err(error) = self.receive(caller).await {
-                return Some(Err(error));
+            let item = match take(self) {
+                None => self.receive(caller).await.err().map(Err),
+                item => item,
+            };
+            if let Some(item) = item {
+                self.is_over = item.is_err();
+                return Some(item);
             }
         }
         None
     }
 
-    /// Waits for one reply, and keeps its changes for [`Self::pop`]. An error ends the watch.
+    /// Waits for one reply, and keeps its changes. An error ends the watch.
     pub async fn receive(&mut self, caller: &mut Caller<impl Driver>) -> Result<(), ClientError> {
-        match self.wait_at_most(caller, Duration::MAX).await {
-            Ok(changes) => self.received = changes.into(),
-            Err(error) if self.has_begun && error.safe_to_retry() => {}
-            Err(error) => {
-                self.is_over = true;
-                return Err(error);
-            }
+        match self.fetch(caller, Duration::MAX).await {
+            Err(error) if self.has_begun && error.safe_to_retry() => Ok(()),
+            result => result,
         }
-        Ok(())
     }
 
     pub fn next_seq(&self) -> SequenceNumber {
@@ -133,6 +169,7 @@ impl Watcher {
     /// Continues with the changes of this sequence number.
     pub(super) fn continue_from(&mut self, from: SequenceNumber) {
         self.received.clear();
+        self.ends.clear();
         self.options.from = from;
     }
 

@@ -57,7 +57,7 @@ use beachdb_base::planted::Bug;
 use site::Site;
 
 /// The planted bugs that only these runs can show.
-pub const BUGS: [Bug; 35] = [
+pub const BUGS: [Bug; 37] = [
     Bug::OneNoticeRemoves,
     Bug::JoinsAnyCluster,
     Bug::BelievesForeignClaims,
@@ -88,6 +88,8 @@ pub const BUGS: [Bug; 35] = [
     Bug::GuardIgnoresLease,
     Bug::RefusedWriteKeepsSeat,
     Bug::StoredRefusalIsUnknown,
+    Bug::MirrorCutsBatch,
+    Bug::RunIgnoresAbsentKey,
     Bug::QuietWatchStays,
     Bug::ScanFollowsRedirect,
     Bug::ClientTriesOneAddress,
@@ -116,6 +118,7 @@ pub(crate) fn operate(mut world: World, options: &RunOptions) -> RunReport {
     let mut site = Site::new(world);
     let verdict = run_tasks(&mut site, &executor, options.seed);
     let verdict = verdict.and_then(|()| programs::check_writes(&mut site.rules()));
+    let verdict = verdict.and_then(|()| programs::check_counters(&site.rules()));
     executor.shut_down();
 
     let marks = &mut site.world.marks;

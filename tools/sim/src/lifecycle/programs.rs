@@ -9,17 +9,20 @@
 //! | `executor` | Runs the tasks in virtual time |
 //! | `network` | The library's runtime, on simulated TCP |
 //! | `rules` | What the library promises |
+//! | `services` | The tasks with a mirror and with retry closures, and their rules |
 //! | `tasks` | Checks at the end that the tasks of one client are independent |
 //! | `tunnel` | Checks at the end that a slow route to one member suffices |
 
 mod executor;
 mod network;
 pub(super) mod rules;
+mod services;
 mod tasks;
 mod tunnel;
 
 pub use executor::Executor;
 pub use rules::{MARKS, ProgramRules, check_writes};
+pub use services::check_counters;
 pub use tasks::{check_tasks, checks_tasks};
 pub use tunnel::write_through_tunnel;
 
@@ -84,6 +87,8 @@ async fn supervise(executor: Executor, mut random: SimRandom, slots: usize, uses
         program.spawn(program.clone().write(random.fork()));
         program.spawn(program.clone().watch(random.fork()));
         program.spawn(program.clone().lock(random.fork()));
+        program.spawn(program.clone().mirror(random.fork()));
+        program.spawn(program.clone().count(random.fork()));
         program.runtime.timer(program.ends_at).await;
     }
 }

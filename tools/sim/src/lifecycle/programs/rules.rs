@@ -3,6 +3,7 @@
 //! A *family* is a newly founded cluster and all clusters restored or recovered from it. Each
 //! write of a program creates a new key, so the models show where it was applied.
 
+use super::services::{MIRRORED, REPEATED};
 use crate::hooks::{Marks, Verdict, Violation};
 use crate::lifecycle::{LifecycleRules, broken};
 use beachdb_base::batch::prefix_end;
@@ -19,7 +20,7 @@ const REFUSED: &str = "program: client refused an unrelated cluster";
 const WATCHED: &str = "program: watch returned a change";
 const LOCKED: &str = "program: lock acquired";
 pub const RENUMBERED: &str = "program: key got a second version in a recovery";
-pub const MARKS: [&str; 5] = [CANCELED, REFUSED, WATCHED, LOCKED, RENUMBERED];
+pub const MARKS: [&str; 7] = [CANCELED, REFUSED, WATCHED, LOCKED, RENUMBERED, MIRRORED, REPEATED];
 
 const WATCH_PREFIX: &str = "programs/watch/";
 /// A call may end 250 ms after its timeout. Each of its timers may be a microsecond late.
