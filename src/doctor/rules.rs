@@ -279,8 +279,13 @@ fn voters(survey: &Survey) -> Vec<Finding> {
                     && link.incarnation.as_ref() == Some(&voter.incarnation)
                     && link.is_up()
             };
-            // A new leader counts every voter as recent, even before its first reply.
-            voter.progress.as_ref().is_some_and(|it| it.recent && it.matched > 0)
+            // A new leader counts every voter as recent, even before its first reply. A dead voter
+            // stays recent for an election timeout, but its link fails at once.
+            let is_lost =
+                |link: &LinkStatus| link.node == voter.node && link.lane == "raft" && !link.is_up();
+            let has_lost_link = survey.best().is_some_and(|it| it.status.links.iter().any(is_lost));
+            let is_recent = voter.progress.as_ref().is_some_and(|it| it.recent && it.matched > 0);
+            (is_recent && !has_lost_link)
                 || survey.answers().any(|(_, answer)| {
                     answer.status.links.iter().any(reaches)
                         && !network::has_gone_silent(answer, voter.node)
@@ -1098,4 +1103,33 @@ fn planned_members(survey: &Survey) -> Vec<Finding> {
                 .todo(todo)
         });
     findings.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn recent_voter_is_down_once_the_leader_has_lost_its_link() {
+        for (state, rule) in [("up", "hidden"), ("waiting", "down")] {
+            let progress = json!({"state": "", "matched": 9, "caught_up": true, "recent": true});
+            let members = [1, 2].map(|node| {
+                json!({
+                    "node": node, "incarnation": "a", "role": "voter", "progress": progress,
+                    "peer_address": "", "client_address": "",
+                })
+            });
+            let link = json!({
+                "node": 2, "lane": "raft", "state": state, "slow": false,
+                "queued_bytes": 0, "dropped": 0,
+            });
+            let leader = json!({
+                "endpoint": "", "node": 1, "status": {"links": [link]}, "stats": {},
+                "members": {"cluster": "", "node": 1, "index": 0, "committed": true, "members": members},
+            });
+            let survey = Survey::from_json(&json!({"seconds": 1, "nodes": [leader]})).unwrap();
+            assert_eq!(Vec::from_iter(voters(&survey).iter().map(|it| it.rule)), [rule]);
+        }
+    }
 }
