@@ -27,4 +27,4 @@ need "$BIN/beachd" "$BIN/beachctl" "$BIN/beach-sim"
 [ "${1:-}" != screenshots ] || exec node tests/page/screenshots.js "${2:?name a directory for the pictures}"
 "$tools/.bin/tsc" --project tests/page
 "$tools/.bin/eslint" --config tests/page/eslint.config.js src/page/web tests/page
-node --test tests/page/page.test.js
+node --test --test-concurrency=1 tests/page/{page,faults,write}.test.js

@@ -4,7 +4,8 @@
 //! ```text
 //!  beachctl ─▶ PORT ─────▶ a running node's client port
 //!  browser ──▶ PORT + 2 ─▶ `web` ◀─ frames ─ `view` ◀─ `relay` ◀─ each node's page
-//!                            └─ buttons ─▶ `nodes`: signals and processes
+//!                            ├─ buttons ─▶ `nodes`: signals and processes
+//!                            └─ a write ─▶ `visitor`: a client, and a reader of sstables
 //!  node ─────▶ `proxy` of another node ─▶ its peer port, unless one of them is isolated
 //! ```
 //!
@@ -15,6 +16,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the demo runs processes, threads, and timers")]
 
+mod findings;
 mod load;
 mod nodes;
 mod ports;
@@ -22,6 +24,7 @@ mod proxy;
 mod relay;
 mod state;
 mod view;
+mod visitor;
 mod web;
 
 use beachdb_base::access::Token;
@@ -70,7 +73,10 @@ pub fn run(port: u16, may_move: bool) -> Result<(), String> {
         spawn(&state, move |state| proxy::serve_peers(state, node, &listener));
     }
     spawn(&state, move |state| proxy::serve_clients(state, &clients));
-    spawn(&state, move |state| web::serve(state, &browsers, token, commands));
+    let (writes, acknowledged) = mpsc::channel();
+    spawn(&state, move |state| web::serve(state, &browsers, token, commands, writes));
+    let dir = nodes.dir().to_owned();
+    spawn(&state, move |state| visitor::follow(state, &dir, &acknowledged));
     let (frames, relayed) = mpsc::channel();
     for node in NODES {
         let frames = frames.clone();

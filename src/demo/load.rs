@@ -99,12 +99,16 @@ impl Load {
     }
 }
 
+/// A client of these nodes.
+pub fn connect(state: &State, nodes: &[u64]) -> Result<Client, ClientError> {
+    let endpoints = nodes.iter().map(|node| state.address(*node, Port::Client).to_string());
+    Client::with_options(ClientOptions { timeout: TIMEOUT, ..ClientOptions::new(endpoints) })
+}
+
 /// Acts as a client on the wrong side of a partition. A leader appends these writes to its log, but
 /// cannot commit them.
 pub fn write_to_isolated(state: &State, node: u64) {
-    let endpoint = state.address(node, Port::Client).to_string();
-    let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::new([endpoint]) };
-    let Ok(mut client) = Client::with_options(options) else { return };
+    let Ok(mut client) = connect(state, &[node]) else { return };
 
     let mut batch = WriteBatch::new();
     batch.put(format!("{PREFIX}isolated").as_bytes(), b"").expect("a small put");
@@ -118,9 +122,7 @@ pub fn run(state: &Arc<State>) {
     loop {
         std::thread::sleep(POLL);
         let nodes = state.reachable();
-        let endpoints = nodes.iter().map(|node| state.address(*node, Port::Client).to_string());
-        let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::new(endpoints) };
-        let Ok(mut client) = Client::with_options(options) else { continue };
+        let Ok(mut client) = connect(state, &nodes) else { continue };
         let mut result = Ok(());
         // Errors are expected while the cluster has no leader. The load then connects again.
         while result.is_ok() && state.reachable() == nodes {

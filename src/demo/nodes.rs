@@ -34,6 +34,11 @@ pub enum Action {
     Reconnect,
 }
 
+/// The data directory of a node, within [`Nodes::dir`].
+pub fn data_dir(node: u64) -> String {
+    format!("node-{node}")
+}
+
 /// A drop kills the processes, and removes the directory.
 pub struct Nodes {
     state: Arc<State>,
@@ -62,8 +67,9 @@ impl Nodes {
     pub fn act(&mut self, action: Action, node: u64) -> Result<(), String> {
         match action {
             Action::Kill => self.kill(node),
+            // Another tab may have restarted the node already.
+            Action::Restart if self.children.contains_key(&node) => {}
             Action::Restart => {
-                self.kill(node);
                 self.spawn(node).map_err(|e| format!("cannot start node {node}: {e}"))?;
             }
             Action::Pause => self.signal(node, Signal::SIGSTOP, Process::Paused),
@@ -84,7 +90,7 @@ impl Nodes {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(SETTINGS).args([
             format!("--node-id={node}"),
-            format!("--data-dir=node-{node}"),
+            format!("--data-dir={}", data_dir(node)),
             format!("--listen={}", at(node, Port::Client)),
             format!("--peer-listen={}", at(node, Port::Peer)),
             format!("--advertise-peer={}", at(node, Port::Proxy)),

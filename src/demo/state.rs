@@ -49,6 +49,8 @@ struct Shared {
     load: (&'static str, u64),
     counts: Counts,
     frame: Option<Arc<str>>,
+    /// The last write of a visitor, or null.
+    write: Value,
 }
 
 /// The ports, the nodes, the load, and the last frame.
@@ -78,8 +80,17 @@ impl State {
         self.lock().nodes[node as usize - 1].1 = is_isolated;
     }
 
+    /// A member that a user has added is no process of the demo, and counts as running.
+    pub fn process(&self, node: u64) -> Process {
+        if NODES.contains(&node) {
+            self.lock().nodes[node as usize - 1].0
+        } else {
+            Process::Running
+        }
+    }
+
     pub fn is_running(&self, node: u64) -> bool {
-        self.lock().nodes[node as usize - 1].0 == Process::Running
+        self.process(node) == Process::Running
     }
 
     /// False for a number that is none of the demo's nodes.
@@ -123,8 +134,12 @@ impl State {
         self.lock().frame.clone()
     }
 
-    pub fn set_frame(&self, frame: Option<Arc<str>>) {
-        self.lock().frame = frame;
+    pub fn set_frame(&self, frame: Arc<str>) {
+        self.lock().frame = Some(frame);
+    }
+
+    pub fn set_write(&self, write: Value) {
+        self.lock().write = write;
     }
 
     /// The data of the event `demo`.
@@ -147,6 +162,7 @@ impl State {
             "acknowledged": acknowledged,
             "checked": checked,
             "lost": lost,
+            "write": shared.write,
             "lessons": lessons.collect::<Vec<_>>(),
         })
     }

@@ -1,11 +1,11 @@
-//! The HTTP port of the demo: the page, its events, the lessons, and the buttons.
+//! The HTTP port of the demo: the page, its events, the lessons, the buttons, and a write.
 //!
-//! A button needs the random token in a header. Another site cannot know it, and cannot send such a
-//! header without a permission that this port never gives.
+//! Each change needs the random token in a header. Another site cannot know it, and cannot send
+//! such a header without a permission that this port never gives.
 
 use crate::nodes::Action;
 use crate::state::{LOADS, NODES, State};
-use crate::{POLL, proxy};
+use crate::{POLL, proxy, visitor};
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
 use beachdb_etcd::http_connection::{
     Connection, Content, Head, Invalid, Response, Rules, Syntax, TEXT,
@@ -51,6 +51,7 @@ struct Web {
     state: Arc<State>,
     token: String,
     commands: Sender<(Action, u64)>,
+    writes: Sender<visitor::Write>,
 }
 
 pub fn serve(
@@ -58,8 +59,9 @@ pub fn serve(
     listener: &TcpListener,
     token: String,
     commands: Sender<(Action, u64)>,
+    writes: Sender<visitor::Write>,
 ) {
-    let web = Web { state: Arc::clone(state), token, commands };
+    let web = Web { state: Arc::clone(state), token, commands, writes };
     proxy::accept(listener, move |socket| web.answer(socket));
 }
 
@@ -105,6 +107,15 @@ impl Web {
             "POST" if header("x-demo-token") != self.token.as_bytes() => {
                 let why = "the buttons need the address that beachd demo has printed\n";
                 Page::text((403, "Forbidden"), why)
+            }
+            "POST" if path == "/demo/put" => {
+                match visitor::put(&self.state, header("x-demo-put")) {
+                    Ok(write) => {
+                        drop(self.writes.send(write));
+                        Page::text(OK, "ok\n")
+                    }
+                    Err(why) => Page::text((422, "Unprocessable Content"), &why),
+                }
             }
             "POST" if self.press(path).is_some() => Page::text(OK, "ok\n"),
             _ => Page::text(NOT_FOUND, "no such button\n"),

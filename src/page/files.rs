@@ -25,7 +25,7 @@ const DRAWING: &[(&str, &str)] = modules!(
     "labels.js" "dom.js" "findings.js" "cluster.js" "log.js" "requests.js" "lsm.js" "records.js"
     "storage.js" "draw.js"
 );
-const LIVE: &[(&str, &str)] = modules!("conflict.js" "demo.js" "live.js");
+const LIVE: &[(&str, &str)] = modules!("conflict.js" "write.js" "demo.js" "stream.js" "live.js");
 const REPLAY: &str = include_str!("web/replay.js");
 
 /// The content type and the text of the style sheet or the module with this path.

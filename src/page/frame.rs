@@ -2,6 +2,7 @@
 
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_engine::Work;
+use beachdb_engine::memtable::Memtable;
 use beachdb_node::Node;
 use beachdb_raft::LogView;
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,9 @@ pub struct Frame {
     pub via: Option<u64>,
     /// The name of the cluster.
     pub cluster: String,
+    /// Its uid, which distinguishes clusters of one name. A replay has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_uid: Option<String>,
     /// The results of [`node`] or [`absent`], by number.
     pub nodes: Vec<Value>,
     /// What is wrong, the worst first.
@@ -56,6 +60,9 @@ pub struct Event {
     pub at_ms: f64,
     /// One sentence without a full stop.
     pub text: String,
+    /// In a live frame: a name that is the same in all frames, unlike `at_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
 }
 
 /// Messages of one kind on one link.
@@ -91,10 +98,14 @@ pub fn node(node: &Node, now: Nanos) -> Value {
     let engine = {
         let levels = engine.levels.iter().map(|level| [level.tables, level.bytes]);
         let is_merge = |work: &&Work| work.inputs > 1 && !work.moved && !work.dropped;
+        // The statistics count reserved memory, which even an empty memtable has.
+        let mut data_bytes = node.engine().memtables().map(Memtable::payload_bytes);
+        let active_bytes = data_bytes.next();
+        let frozen_bytes: usize = data_bytes.sum();
         json!({
-            "memtable_bytes": engine.memtable_bytes,
+            "memtable_bytes": active_bytes,
             "memtable_limit": node.config().memtable_bytes,
-            "frozen": [engine.frozen_memtables, engine.frozen_bytes],
+            "frozen": [engine.frozen_memtables, frozen_bytes],
             "levels": levels.collect::<Vec<_>>(),
             "space": node.used_space().kinds(),
             "flush_state": engine.flush_state,

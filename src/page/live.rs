@@ -1,10 +1,12 @@
 //! The [`report`] of a running node, and the [`Composer`] that turns the reports of all members
 //! into a frame. `proto-spec/peer.md` describes how they travel.
 
+use crate::error_texts;
 use crate::frame::{self, Event, Frame};
 use crate::roles::Roles;
 use crate::traffic::{INTERVALS, Traffic};
 use beachdb_base::Nanos;
+use beachdb_base::breakdown::time;
 use beachdb_doctor::rules::diagnose;
 use beachdb_doctor::survey::{self, Answer, Survey};
 use beachdb_node::Node;
@@ -59,7 +61,8 @@ pub fn report(node: &Node, now: Nanos, records: Records<'_>) -> Vec<u8> {
     });
     part["links"] = links.collect();
     part["requests"] = records.traffic.frame(now, INTERVALS);
-    part["slow"] = records.slow.into();
+    let slow = records.slow.into_iter().filter_map(|it| with_election(it, now, records.roles));
+    part["slow"] = slow.collect();
     part["watches"] = stats.reads.watches.into();
 
     // The bounds of a region are keys, so they are left out.
@@ -74,10 +77,26 @@ pub fn report(node: &Node, now: Nanos, records: Records<'_>) -> Vec<u8> {
         members: node.members(),
         node: part,
         regions: regions.collect(),
-        events: records.roles.events().cloned().collect(),
+        events: records.roles.events().collect(),
         at_ms: frame::millis(now),
     };
     serde_json::to_vec(&report).expect("a report has string keys")
+}
+
+/// A request that waits for a leader spends its time in a queue or an unread connection, so its
+/// stages do not show the cause. `None` if the request is older than all known changes of role.
+fn with_election(mut request: Value, now: Nanos, roles: &Roles) -> Option<Value> {
+    let ago_ns = request["ended_ms_ago"].as_u64()? * 1_000_000;
+    let end = Nanos(now.0.saturating_sub(ago_ns));
+    if !roles.remembers(end) {
+        return None;
+    }
+    if let Some(total_ns) = error_texts::wait_without_cause(request["waited_for"].as_str()?)
+        && let Some(election) = roles.election(Nanos(end.0.saturating_sub(total_ns)), end)
+    {
+        request["waited_for"] = format!("{}: waited for {election}", time(total_ns)).into();
+    }
+    Some(request)
 }
 
 /// A report that has arrived.
@@ -144,6 +163,7 @@ impl Composer {
         }
         let findings = diagnose(&survey);
         frame.cluster = survey.cluster().to_owned();
+        frame.cluster_uid = survey.best().and_then(|best| best.status.cluster_uid.clone());
         let archive = survey.leader().and_then(|(_, leader)| leader.status.archive);
         frame.archive = archive.as_ref().map(beachdb_doctor::archive::summary);
         self.earlier = Some((now, survey));
@@ -171,7 +191,11 @@ fn add<B>(frame: &mut Frame, survey: &mut Survey, received: &Received<B>, report
     // The node's own clock is more exact, unless it is wrong.
     let written_ms = status.wall_ms.unwrap_or(latest_ms).max(earliest_ms).min(latest_ms);
     let offset_ms = written_ms as f64 - at_ms;
-    let events = events.into_iter().map(|event| Event { at_ms: event.at_ms + offset_ms, ..event });
+    let events = events.into_iter().map(|event| Event {
+        id: Some(format!("{} at {}", event.text, event.at_ms)),
+        at_ms: event.at_ms + offset_ms,
+        ..event
+    });
     frame.events.extend(events);
     frame.nodes.push(node);
     if frame.regions.is_empty() {
@@ -203,5 +227,5 @@ fn link_error(own: Option<&Answer>, member: &MemberStatus) -> String {
         Some("up") => "no answer to the request for its report",
         _ => link["last_error"].as_str().unwrap_or("no connection"),
     };
-    crate::error_texts::as_client_error(&member.peer_address, error)
+    error_texts::as_client_error(&member.peer_address, error)
 }

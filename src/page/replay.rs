@@ -38,7 +38,7 @@ impl Recording {
 
     /// Something has happened that the list of events shows.
     pub fn event(&mut self, now: Nanos, text: String) {
-        self.next.events.push(Event { at_ms: millis(now), text });
+        self.next.events.push(Event { at_ms: millis(now), text, id: None });
     }
 
     /// Ends a frame with the state of the nodes, and in a lesson with a sentence.

@@ -6,7 +6,7 @@ use beachdb_base::{Nanos, NodeId, Term};
 use beachdb_raft::{Raft, Role};
 use std::collections::VecDeque;
 
-const MAX_EVENTS: usize = 16;
+const MAX_CHANGES: usize = 32;
 
 /// The role of a node, its term, and the leader that it knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,26 +37,77 @@ impl Standing {
 /// The last changes of one node.
 #[derive(Debug, Default)]
 pub struct Roles {
-    last: Option<Standing>,
-    events: VecDeque<Event>,
+    node: u64,
+    /// The oldest comes first.
+    changes: VecDeque<(Nanos, Standing)>,
 }
 
 impl Roles {
     /// Notes the standing of a node. Returns the event if it has changed.
-    pub fn note(&mut self, now: Nanos, node: u64, standing: Standing) -> Option<&Event> {
-        if self.last.replace(standing) == Some(standing) {
+    pub fn note(&mut self, now: Nanos, node: u64, standing: Standing) -> Option<Event> {
+        if self.changes.back().is_some_and(|(_, last)| *last == standing) {
             return None;
         }
-        let text = standing.sentence(node)?;
-        if self.events.len() == MAX_EVENTS {
-            self.events.pop_front();
+        if self.changes.len() == MAX_CHANGES {
+            self.changes.pop_front();
         }
-        self.events.push_back(Event { at_ms: millis(now), text });
-        self.events.back()
+        self.node = node;
+        self.changes.push_back((now, standing));
+        self.event(now, standing)
     }
 
     /// The oldest comes first.
-    pub fn events(&self) -> impl Iterator<Item = &Event> {
-        self.events.iter()
+    pub fn events(&self) -> impl Iterator<Item = Event> {
+        self.changes.iter().filter_map(|(at, standing)| self.event(*at, *standing))
+    }
+
+    fn event(&self, at: Nanos, standing: Standing) -> Option<Event> {
+        Some(Event { at_ms: millis(at), text: standing.sentence(self.node)?, id: None })
+    }
+
+    /// Whether the changes reach back to this time.
+    pub(crate) fn remembers(&self, at: Nanos) -> bool {
+        self.changes.len() < MAX_CHANGES || self.changes[0].0 <= at
+    }
+
+    /// The words for an election between two times. `None` if the node knew one leader throughout.
+    pub(crate) fn election(&self, from: Nanos, to: Nanos) -> Option<String> {
+        let last_change = |time| self.changes.iter().rfind(|(at, _)| *at <= time);
+        let (changed_at, Standing(_, Term(term), leader)) = *last_change(to)?;
+        let Some(NodeId(leader)) = leader else {
+            return Some("an election, because this node knew no leader".to_owned());
+        };
+
+        // A follower that has only lost contact returns to the same leader.
+        let earlier = self.changes.iter().rfind(|(at, it)| *at <= from && it.2.is_some());
+        if changed_at <= from {
+            None
+        } else if earlier.is_some_and(|(_, it)| it.1 == Term(term)) {
+            Some(format!("contact with the leader, node {leader}"))
+        } else {
+            Some(format!("the election of node {leader} in term {term}"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn election_is_named_only_if_it_overlaps() {
+        let follower = |term, leader| Standing(Role::Follower, Term(term), Some(NodeId(leader)));
+        let lost = |term| Standing(Role::PreCandidate, Term(term), None);
+        let mut roles = Roles::default();
+        let changes = [follower(1, 2), lost(1), follower(2, 3), lost(2), follower(2, 3)];
+        for (at, standing) in [0, 10, 20, 30, 40].into_iter().zip(changes) {
+            roles.note(Nanos(at), 1, standing);
+        }
+
+        let election = |from, to| roles.election(Nanos(from), Nanos(to)).unwrap_or_default();
+        assert_eq!([election(1, 9), election(21, 29), election(41, 99)], ["", "", ""]);
+        assert_eq!(election(5, 15), "an election, because this node knew no leader");
+        assert_eq!(election(5, 25), "the election of node 3 in term 2");
+        assert_eq!(election(35, 45), "contact with the leader, node 3");
     }
 }

@@ -25,7 +25,8 @@ export function launch() {
  * @param {import("playwright-core").BrowserContextOptions} options
  */
 export async function open(browser, address, options = {}) {
-  const page = await browser.newPage({ viewport: { width: 1280, height: 900 }, ...options });
+  const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, ...options });
+  const page = await context.newPage();
   /** @type {string[]} */
   const problems = [];
   page.setDefaultTimeout(60_000);
@@ -75,12 +76,25 @@ export async function start(args, pattern, env = {}) {
   assert.fail(`beachd ${args.join(" ")} has ended before it printed ${pattern}`);
 }
 
-/** @param {NodeJS.ProcessEnv} [env] */
-export async function startDemo(env) {
-  const port = await freePorts();
+/** @param {NodeJS.ProcessEnv} [env] @param {number} [port] */
+export async function startDemo(env, port) {
+  port ??= await freePorts();
   const { match, stop } = await start(["demo", `--port=${port}`], /http:\S+/, env);
   return { port, address: match[0], stop };
 }
 
 /** @param {import("playwright-core").Page} page */
 export const leaderOf = async (page) => (await page.locator("#leader", { hasText: "leads" }).textContent())?.match(/\d+/)?.[0] ?? assert.fail("no leader");
+
+export const shows = (page, selector, hasText, options) => page.locator(selector, { hasText }).first().waitFor(options);
+export const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
+export const beachctl = (port, ...args) => execFileSync(program("beachctl"), [`--endpoints=127.0.0.1:${port}`, "--timeout=30s", ...args], { env: {} }).toString();
+
+/** Asserts that each label on the page has a tooltip. */
+export async function assertExplained(page) {
+  const labels = page.locator("h2, h3, thead th, dt, .bar > :first-child, .key, #demo button, [data-label]");
+  const unexplained = await labels.evaluateAll((all) => all
+    .filter((label) => !label.matches("[title], :has([title]), title:not(:empty)"))
+    .map((label) => label.outerHTML));
+  assert.deepEqual(unexplained, []);
+}

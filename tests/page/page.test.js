@@ -6,7 +6,7 @@ import { copyFileSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { freePorts, launch, leaderOf, open, program, start, startDemo } from "./harness.js";
+import { assertExplained, beachctl, freePorts, launch, leaderOf, open, press, program, shows, start, startDemo } from "./harness.js";
 
 const HOSTILE = "<img src=x onerror=document.title='hit'></script><b>bold</b>";
 
@@ -17,11 +17,8 @@ after(async () => {
   rmSync(scratch, { recursive: true });
 });
 
-const shows = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
-const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
 const figure = async (page, name) => Number((await page.locator(`#demo dt:text-is("${name}") + dd`).textContent()).replaceAll(",", ""));
 const lastIndex = async (page, node) => Number((await page.locator(`#log [data-node="${node}"] .figure`).textContent()).replace(/\D/g, ""));
-const beachctl = (port, ...args) => execFileSync(program("beachctl"), [`--endpoints=127.0.0.1:${port}`, "--timeout=30s", ...args], { env: {} }).toString();
 
 /** Follows a lesson's link to a file, and compares the new tab with the file in the checkout. */
 async function assertOpens(page, path) {
@@ -36,15 +33,6 @@ async function until(page, holds) {
     assert.ok(attempt < 600, `never: ${holds}`);
     await page.waitForTimeout(100);
   }
-}
-
-/** Asserts that each label on the page has a tooltip. */
-async function assertExplained(page) {
-  const labels = page.locator("h2, h3, thead th, dt, .bar > :first-child, .key, #demo button, [data-label]");
-  const unexplained = await labels.evaluateAll((all) => all
-    .filter((label) => !label.matches("[title], :has([title]), title:not(:empty)"))
-    .map((label) => label.outerHTML));
-  assert.deepEqual(unexplained, []);
 }
 
 test("demo", async (t) => {
@@ -64,8 +52,7 @@ test("demo", async (t) => {
   await t.test("a killed leader is replaced, and catches up", async () => {
     const old = await leaderOf(page);
     await press(page, `Kill node ${old}`);
-    await shows(page, "#verdict", `Not healthy: node ${old} does not respond`);
-    await shows(page, "#findings", "start the node");
+    await shows(page, "#verdict", `Not healthy: node ${old} is down`);
     await shows(page, "#leader", new RegExp(`Node [^${old}] leads`));
     const leader = await leaderOf(page);
     await shows(page, "#cluster .events", `Node ${leader} leads term`);
@@ -128,10 +115,11 @@ test("demo", async (t) => {
   await t.test("a node on an empty directory gets the doctor's finding", async () => {
     const follower = (await leaderOf(page)) === "1" ? 2 : 1;
     await press(page, `Kill node ${follower}`);
-    await shows(page, "#verdict", `node ${follower} does not respond`);
+    await shows(page, "#verdict", `node ${follower} is down`);
     rmSync(join(temporary, readdirSync(temporary)[0], `node-${follower}`), { recursive: true });
     await press(page, `Restart node ${follower}`);
     await shows(page, "#findings", `node ${follower} runs on an empty data directory`);
+    await shows(page, "#findings", "No button repairs this");
   });
 
   await t.test("a lesson has a sentence for each step", async () => {
@@ -191,8 +179,9 @@ test("the page recovers from a lost connection, and shows a hostile finding as t
 
   const finding = { level: "now", what: HOSTILE, seen: HOSTILE, todo: HOSTILE };
   const frame = { at_ms: 0, via: 1, cluster: HOSTILE, nodes: [], findings: [finding], events: [], messages: [], regions: [], caption: null };
-  await page.route("**/events", (route) => route.fulfill({ contentType: "text/event-stream", body: `data: ${JSON.stringify(frame)}\n\n` }));
-  await page.reload();
+  await node.stop();
+  await shows(page, "#verdict", "The connection is lost");
+  await page.evaluate((data) => new BroadcastChannel(`${origin}/events`).postMessage({ type: "message", data }), JSON.stringify(frame));
   await shows(page, "#findings strong", HOSTILE);
   assert.equal(await page.locator("img, b").count(), 0);
   assert.deepEqual(problems, []);

@@ -182,7 +182,7 @@ impl Stage {
         for node in self.cluster.running() {
             let standing = Standing::of(self.node(node).raft());
             if let Some(event) = self.roles.entry(node).or_default().note(now, node, standing) {
-                self.recording.event(now, event.text.clone());
+                self.recording.event(now, event.text);
             }
         }
     }

@@ -59,7 +59,7 @@ function linkLine(a, b, from, to) {
   const state = isDown ? "down" : links.some((link) => link.state === "slow") ? "slow" : "up";
   const trip = links.find((link) => link.round_trip_us)?.round_trip_us;
   const [x, y] = between(from, to, 0.5, 0);
-  const label = state === "up" ? trip && duration(trip) : state === "slow" ? "slow" : a.state === b.state && "cut";
+  const label = state === "up" ? trip && duration(trip) : state === "slow" ? "slow" : a.state === "up" && b.state === "up" && "cut";
   return h(`g.link.${state}`, {}, svgExplanation("Link"), h("path", { d: `M${from}L${to}` }), label ? h("text.halo", { x, y }, label) : null);
 }
 
@@ -147,7 +147,7 @@ function regionTable({ regions }) {
 /** @param {ClusterFrame} frame */
 export function clusterPanel(frame) {
   const leader = leaderOf(frame);
-  const silent = frame.nodes.find(({ node, state }) => state === "no reply" && frame.nodes.some((other) => other.state === "up" && other.raft?.leader === node));
+  const silent = frame.nodes.find(({ node, state }) => state !== "up" && frame.via !== null && frame.nodes.some((other) => other.state === "up" && other.raft?.leader === node));
   const otherwise = silent ? `The leader, node ${silent.node}, does not reply` : "No leader";
   const aside = h("span.quiet", { id: "leader" }, leader ? `Node ${leader.node} leads term ${leader.raft?.term}` : otherwise);
   return panel("cluster", "Cluster", aside, h("div.columns", {}, ring(frame), h("div", {}, nodeTable(frame), regionTable(frame)), h("div", {}, eventList(frame))));

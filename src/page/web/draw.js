@@ -40,7 +40,7 @@ export function drawHeader(subject, [kind, sentence]) {
   document.title = `${subject} · BeachDB`;
   patch(byId("subject"), [subject]);
   byId("verdict").className = kind;
-  patch(byId("verdict"), [sentence, kind === "bad" && drawn?.via ? h("button", { "data-show": "findings" }, "What to do") : null]);
+  patch(byId("verdict"), [sentence, ["bad", "warning"].includes(kind) && drawn?.via ? h("button", { "data-show": "findings" }, "What to do") : null]);
 }
 
 /** @param {import("./frame.js").Frame} frame */

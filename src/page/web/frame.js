@@ -5,6 +5,7 @@
  * @property {number} at_ms Since 1970, or since the start of a simulated run.
  * @property {number | null} via The node that has composed the frame; null in a replay.
  * @property {string} cluster
+ * @property {string} [cluster_uid]
  * @property {NodeState[]} nodes
  * @property {Finding[]} findings
  * @property {string} [archive]
@@ -59,9 +60,9 @@
 
 /**
  * @typedef {object} Engine
- * @property {number} memtable_bytes
+ * @property {number} memtable_bytes Of its keys and values.
  * @property {number} memtable_limit
- * @property {[number, number]} frozen Their number and their bytes.
+ * @property {[number, number]} frozen Their number, and the bytes of their keys and values.
  * @property {[number, number][]} levels The number and the bytes of the sstables of each level.
  * @property {[string, number][]} [space] The estimated bytes of each kind of data.
  * @property {string} flush_state
@@ -96,7 +97,7 @@
  */
 
 /** @typedef {{level: string, what: string, seen: string, todo: string}} Finding */
-/** @typedef {{at_ms: number, text: string}} ClusterEvent */
+/** @typedef {{at_ms: number, text: string, id?: string}} ClusterEvent */
 /** @typedef {{from: number, to: number, kind: string, lost: boolean}} Messages */
 
 export {};

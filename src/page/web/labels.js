@@ -18,6 +18,9 @@ export const EXPLANATIONS = {
   "Writes acknowledged": "The writes that the cluster has confirmed to the demo's client.",
   "Read back so far": "The acknowledged writes that the client has checked with a later read.",
   "Lost": "The acknowledged writes that a later read did not find. No fault should raise this number.",
+  "Your write": "Writes one key, and follows it through each node's log, memtable, and files.",
+  "Write": "Sends the key and the value to the cluster, as any client would.",
+  "Sstable": "A sorted file that never changes. A flush writes it, and a compaction replaces it.",
 
   // The cluster
   "Cluster": "The nodes and their links. The filled circle is the leader, and colors are terms.",
@@ -103,7 +106,7 @@ export const EXPLANATIONS = {
   // The LSM tree
   "LSM tree": "The log-structured merge tree: it collects writes in memory, writes sorted files, and merges them.",
   "In memory": "The recent writes. After a crash, the log restores them.",
-  "Memtable": "The sorted table in memory that receives each write.",
+  "Memtable": "The sorted table in memory that receives each write. The figure counts its keys and values. It reserves more memory than that, so it is flushed before the bar is full.",
   "Frozen": "Full memtables that wait for their flush.",
   "On disk": "The sstables: sorted files that never change.",
   "Level 0": "The sstables that flushes have written. Their key ranges may overlap.",

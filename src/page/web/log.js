@@ -33,6 +33,8 @@ const indicesAround = ({ first, last }) => [Math.max(1, first - AROUND_CONFLICT)
 /** @param {Log} log @param {[number, number]} view @param {LogConflict} [conflict] In this log. */
 function entries({ terms, last, commit, applied }, [from, end], conflict) {
   const x = (/** @type {number} */ index) => (index - from) / (end - from);
+  // A cell has a label only if its digits fit. This is the share of the width that one digit needs.
+  const digit = Math.max(0.018, 13 / innerWidth);
   const shapes = terms.flatMap(([start, term], at) => {
     const [first, after] = [Math.max(start, from), Math.min(terms[at + 1]?.[0] ?? last + 1, end)];
     const step = end - from <= MOST_CELLS ? 1 : after - first;
@@ -40,7 +42,7 @@ function entries({ terms, last, commit, applied }, [from, end], conflict) {
     return starts.map((index) =>
       h(`g.entries.${termColor(term)}`, {},
         h("rect", { x: percent(x(index)), width: percent(step / (end - from)), y: 17, height: 22 }),
-        step / (end - from) > 0.018 * String(term).length && h("text", { x: percent(x(index + step / 2)), y: 29 }, String(term))));
+        step / (end - from) > digit * String(term).length && h("text", { x: percent(x(index + step / 2)), y: 29 }, String(term))));
   });
   const mark = (/** @type {number} */ index, /** @type {string} */ sign, /** @type {number} */ y) =>
     index + 1 >= from && index < end && h("text.mark", { x: percent(x(index + 1)), y }, sign);
