@@ -75,7 +75,7 @@ pub enum ClientError {
     },
     /// Other clients kept changing what a [closure](crate::run) had read. Nothing was written.
     #[error(
-        "other clients changed the keys that were read, again and again until the timeout; nothing was written"
+        "the transaction conflicted with other writes, and the timeout left no time for a retry; nothing was written"
     )]
     Conflict,
     /// The keys of a [mirror](crate::mirror) exceed its limit.

@@ -71,8 +71,8 @@
 //! - Every call ends by its deadline ([`ClientOptions::timeout`]), including retries and back-off.
 //!   The client waits another 250 ms for the server's own `DEADLINE_EXCEEDED`, which reports the
 //!   effect of the write. A call that waits for a lock or a change adds the time of that wait. In
-//!   a bulk write, a scan, or a call that spans regions, each batch, page, or region has its own
-//!   deadline.
+//!   a bulk write, a scan, a closure, or a call that spans regions, each batch, page, request, or
+//!   region has its own deadline.
 //! - A connection that failed in any way is dropped, never reused.
 //!
 //! # Several nodes

@@ -168,14 +168,15 @@ impl Mirror {
 
     /// Waits until a key has changed since the last call, and returns the newest copy.
     ///
-    /// An outage is no error. Any other cause that stops the copy, such as its limit or a lost
-    /// right, is returned once. The mirror keeps trying, so you may call this again.
+    /// During an outage, the call keeps waiting. If the mirror exceeds its limit or loses read
+    /// access, the call returns that error once. The mirror keeps retrying, so you can call this
+    /// again.
     pub fn changed(&mut self) -> Result<View, ClientError> {
         block_on(self.0.changed())
     }
 
-    /// The newest copy has every write that was acknowledged this long ago. The mirror checks that
-    /// once a second, so a healthy one is at most about a second old.
+    /// The time since the mirror was last known to be current. The view has every write that was
+    /// acknowledged before then. A healthy mirror checks once a second.
     #[must_use]
     pub fn age(&self) -> Duration {
         self.0.age()

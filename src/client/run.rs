@@ -17,17 +17,17 @@
 //! - All reads see one revision, and the closure's own writes.
 //! - The writes are committed together, and only if nothing that was read has changed. This
 //!   includes an absent key, and any key under a scanned prefix.
-//! - Otherwise the closure runs again after a pause, so **it should have no other effects.** After
-//!   the client's timeout, the error is [`ClientError::Conflict`].
+//! - Otherwise the closure runs again after a pause, so **it should have no other effects.** No
+//!   repetition begins after the client's timeout; the error is then [`ClientError::Conflict`].
+//!   Each read and each commit has its own timeout.
 //! - If the closure or one of its reads fails, nothing is written.
 //! - After a commit whose outcome is [unknown](ClientError::Unknown), the closure is not repeated.
 //!
-//! The commit is a [transaction](crate::txn) with one compare for each key that was read, and one
-//! for each scan. By default, the cluster refuses it with more than 128 compares or 128 writes. A
-//! closure that only reads has no such limit.
+//! The commit is a [transaction](crate::txn), so by default a closure that writes may read at most
+//! 128 keys, and write 128. A scan counts as its keys plus one, and as one write.
 
 use crate::blocking::block_on;
-use crate::core::run::{Attempt, Next, Retries};
+use crate::core::run::{Attempt, Next, Retries, is_committed};
 use crate::{Client, ClientError, LeaseId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ impl Client {
             let result = work(&mut tx);
             match tx.attempt.end(result)? {
                 Next::Return(value) => return Ok(value),
-                Next::Commit(txn, value) if self.commit(&txn)?.succeeded => return Ok(value),
+                Next::Commit(txn, value) if is_committed(self.commit(&txn))? => return Ok(value),
                 Next::Commit(..) | Next::Repeat => block_on(retries.pause(&mut self.core))?,
             }
         }

@@ -163,8 +163,9 @@ impl Client {
 
 impl Watch<'_> {
     /// Waits for the next batch or transaction that changes the range, and returns all its changes
-    /// in the range. Use it instead of the iterator if several keys must change together. Batches
-    /// at the very start of the history may arrive as one.
+    /// in the range. Use it instead of the iterator if several keys must change together. A node
+    /// may merge consecutive batches if it has not recorded their ends, as soon after an upgrade.
+    /// It never splits a batch.
     pub fn next_batch(&mut self) -> Option<Result<Vec<Change>, ClientError>> {
         block_on(self.watcher.next(&mut self.client.core, Watcher::pop_batch))
     }

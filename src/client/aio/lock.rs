@@ -66,10 +66,7 @@ impl Client {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        let (mut caller, name) = (self.waiting_caller(), name.as_ref().to_vec());
-        let attempt = async move { caller.try_lock(Contest::Lock, &name, b"", ttl, wait).await };
-        let held = self.wait(wait, attempt).await?;
-        Ok(held.map(|held| self.as_lock(held)))
+        self.try_acquire(Contest::Lock, name.as_ref().to_vec(), Vec::new(), ttl, wait).await
     }
 
     /// Waits until this candidate leads the election `name`, and publishes `value`, such as its
@@ -83,6 +80,31 @@ impl Client {
     ) -> Result<Leader, ClientError> {
         let (name, value) = (name.as_ref().to_vec(), value.as_ref().to_vec());
         self.acquire(Contest::Election, name, value, ttl).await.map(Leader)
+    }
+
+    /// Like [`Client::campaign`], but withdraws and returns `None` after `wait`.
+    pub async fn try_campaign(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Option<Leader>, ClientError> {
+        let (name, value) = (name.as_ref().to_vec(), value.as_ref().to_vec());
+        Ok(self.try_acquire(Contest::Election, name, value, ttl, wait).await?.map(Leader))
+    }
+
+    async fn try_acquire(
+        &self,
+        contest: Contest,
+        name: Vec<u8>,
+        value: Vec<u8>,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Option<Lock>, ClientError> {
+        let mut caller = self.waiting_caller();
+        let attempt = async move { caller.try_lock(contest, &name, &value, ttl, wait).await };
+        Ok(self.wait(wait, attempt).await?.map(|held| self.as_lock(held)))
     }
 
     async fn acquire(

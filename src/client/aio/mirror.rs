@@ -39,7 +39,7 @@ impl Mirror {
         self.0.changed().await
     }
 
-    /// The newest copy has every write that was acknowledged this long ago; see
+    /// The time since the mirror was last known to be current; see
     /// [`crate::Mirror::age`].
     #[must_use]
     pub fn age(&self) -> Duration {

@@ -11,6 +11,7 @@ use crate::{
     Change, ChangesReply, ClientError, Entry, ScanEntry, ScanOptions, SequenceNumber, WatchOptions,
 };
 use beachdb_base::planted;
+use beachdb_proto::Staleness;
 use futures_core::Stream;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -24,6 +25,7 @@ use std::time::Duration;
 pub struct Scan {
     steps: Steps<Pager>,
     snapshot: SequenceNumber,
+    staleness: Option<Staleness>,
 }
 
 /// A stream of changes, each once and in order, whatever happens to nodes and connections.
@@ -53,15 +55,13 @@ impl Client {
         let mut caller = self.caller();
         self.read(async move {
             let mut pager = Pager::new(options);
-            if pager.needs_page() {
-                pager.fetch(&mut caller).await;
-            }
+            let staleness = if pager.needs_page() { pager.fetch(&mut caller).await } else { None };
             pager.take_failure().map_or(Ok(()), Err)?;
             // Only this node keeps the read snapshot, so other tasks must not move the scan.
             if !planted!(ScanFollowsRedirect) {
                 caller.driver = caller.driver.alone();
             }
-            Ok(Scan { snapshot: pager.snapshot(), steps: Steps::new(pager, caller) })
+            Ok(Scan { snapshot: pager.snapshot(), staleness, steps: Steps::new(pager, caller) })
         })
         .await
     }
@@ -133,6 +133,12 @@ impl Scan {
     #[must_use]
     pub const fn snapshot(&self) -> SequenceNumber {
         self.snapshot
+    }
+
+    /// The age of that moment, if the scan is [stale](ScanOptions::stale).
+    #[must_use]
+    pub const fn staleness(&self) -> Option<Staleness> {
+        self.staleness
     }
 }
 

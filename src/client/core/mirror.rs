@@ -19,14 +19,16 @@ use super::watch::{CATCH_UP, Watcher};
 use super::{Caller, Driver};
 use crate::mirror::{MirrorOptions, View};
 use crate::{ClientError, ErrorCode, ScanOptions, WatchOptions, locked};
+use beachdb_base::backoff::Backoff;
+use beachdb_base::limits::MAX_FRAME_BYTES;
 use beachdb_base::{ClusterUid, Nanos, SequenceNumber, planted};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 /// The time between two reads of the cluster's revision.
 const CHECK: Duration = Duration::from_secs(1);
-/// The pause after an error that a retry is unlikely to mend. The next load may be large.
-const LONG_PAUSE: Duration = Duration::from_secs(5);
+/// The pauses before the loads that follow a failure. Each one may be large.
+const RELOADS: Backoff = Backoff::new(LAST_BACKOFF, Duration::from_secs(30));
 
 #[derive(Debug)]
 struct Shared {
@@ -45,6 +47,15 @@ struct State {
     has_changes: bool,
     /// The handle has not returned the error yet.
     has_new_error: bool,
+}
+
+impl State {
+    fn fail(&mut self, error: ClientError) {
+        let kind = |error: &ClientError| (std::mem::discriminant(error), error.code());
+        let is_known = self.error.as_ref().is_some_and(|old| kind(old) == kind(&error));
+        self.has_new_error = !error.safe_to_retry() && (self.has_new_error || !is_known);
+        self.error = Some(error);
+    }
 }
 
 /// The handle of a copy.
@@ -90,7 +101,9 @@ impl<D: Driver> Mirrored<D> {
                 if std::mem::take(&mut state.has_changes) {
                     return Ok(state.view.clone());
                 }
-                if std::mem::take(&mut state.has_new_error)
+                // Without its task, the error is final.
+                let has_task = Arc::weak_count(&self.shared) > 0;
+                if (std::mem::take(&mut state.has_new_error) || !has_task)
                     && let Some(error) = &state.error
                 {
                     return Err(error.clone());
@@ -111,6 +124,7 @@ async fn load(
     caller: &mut Caller<impl Driver>,
     options: &MirrorOptions,
 ) -> Result<(View, Source), ClientError> {
+    let mut old_nodes = 0;
     'load: loop {
         let mut pager = Pager::new(ScanOptions::prefix(&options.prefix));
         let (mut view, mut cluster) = (View::default(), None);
@@ -120,7 +134,13 @@ async fn load(
                 view.insert(entry.key, entry.value);
             }
             options.check_size(&view)?;
-            caller.check_details()?;
+            if let Err(error) = caller.check_details() {
+                old_nodes += 1;
+                if old_nodes >= caller.route.len() {
+                    return Err(error);
+                }
+                continue 'load;
+            }
             if *cluster.get_or_insert(caller.cluster_uid()) != caller.cluster_uid() {
                 continue 'load;
             }
@@ -136,17 +156,14 @@ async fn load(
 /// Why the task has stopped to follow its source.
 enum Stop {
     Dropped,
-    /// The source cannot continue the copy.
+    /// The source cannot continue the copy, but a load may succeed.
     Outdated,
     Failed(ClientError),
 }
 
 impl From<ClientError> for Stop {
     fn from(error: ClientError) -> Self {
-        match error.code() {
-            Some(ErrorCode::SnapshotTooOld) => Self::Outdated,
-            _ => Self::Failed(error),
-        }
+        Self::Failed(error)
     }
 }
 
@@ -156,33 +173,45 @@ struct Task<D: Driver> {
     shared: Weak<Shared>,
 }
 
+impl<D: Driver> Drop for Task<D> {
+    fn drop(&mut self) {
+        if let Some(shared) = std::mem::take(&mut self.shared).upgrade() {
+            let cause = "the mirror has stopped, because the client's runtime has ended".into();
+            locked(&shared.state).error = Some(ClientError::NotSent { cause });
+            shared.news.notify();
+        }
+    }
+}
+
 impl<D: Driver> Task<D> {
     async fn run(mut self, first: Source) {
-        let mut source = Some(first);
+        let (mut source, mut reloads) = (Some(first), RELOADS);
         while self.shared.strong_count() > 0 {
             let result = match &mut source {
-                Some(source) => self.follow(source).await,
+                Some(source) => self.follow(source).await.map(|()| reloads.reset()),
                 None => self.reload().await.map(|loaded| source = Some(loaded)),
             };
 
-            let pause = match result {
+            let error = match result {
                 Ok(()) | Err(Stop::Dropped) => continue,
-                Err(Stop::Outdated) => {
-                    source = None;
-                    LAST_BACKOFF
-                }
-                Err(Stop::Failed(error)) => {
-                    // After an outage, the watch continues. Other errors may have cost it changes.
-                    let is_outage = error.safe_to_retry();
-                    source.take_if(|_| !is_outage);
-                    drop(self.update(|state| {
-                        let was_known = state.error.as_ref().is_some_and(|it| !it.safe_to_retry());
-                        state.has_new_error = !is_outage && (state.has_new_error || !was_known);
-                        state.error = Some(error);
-                    }));
-                    if is_outage { LAST_BACKOFF } else { LONG_PAUSE }
-                }
+                Err(Stop::Outdated) => None,
+                Err(Stop::Failed(error)) => Some(error),
             };
+            // After an outage or an old node, the watch continues. Otherwise it may lack changes.
+            let is_brief = error.as_ref().is_some_and(|it| {
+                it.safe_to_retry() || (*it == ClientError::OldNode && source.is_some())
+            });
+            // A lost history is an error only if several loads do not mend it.
+            let is_mended = |error: &ClientError| {
+                error.code() == Some(ErrorCode::SnapshotTooOld) && reloads.failures() < 3
+            };
+            if let Some(error) = error.filter(|error| !is_mended(error)) {
+                drop(self.update(|state| state.fail(error)));
+            }
+
+            source.take_if(|_| !is_brief);
+            let pause =
+                if is_brief { LAST_BACKOFF } else { Duration::from_nanos(reloads.next_ns()) };
             self.caller.pause(pause).await;
         }
     }
@@ -235,9 +264,18 @@ impl<D: Driver> Task<D> {
     async fn apply_next(&mut self, source: &mut Source, wait: Duration) -> Result<(), Stop> {
         source.watcher.fetch(&mut self.caller, wait).await?;
         self.check_cluster(source)?;
+        if let Err(error) = self.caller.check_details() {
+            source.watcher.continue_from(source.watcher.next_seq());
+            return Err(error.into());
+        }
+
         let mut changes = Vec::new();
         while let Some(batch) = source.watcher.pop_batch() {
             changes.extend(batch?);
+        }
+        // Batches without recorded ends count as one, which may be the whole backlog.
+        if source.watcher.received_bytes() > self.options.max_bytes.max(MAX_FRAME_BYTES) {
+            return Err(Stop::Outdated);
         }
         if planted!(MirrorCutsBatch) {
             changes.pop();

@@ -126,6 +126,10 @@ impl Watcher {
         (*end < self.options.from).then(|| Ok(self.received.drain(..count).collect()))
     }
 
+    pub(super) fn received_bytes(&self) -> usize {
+        self.received.iter().map(Change::size).sum()
+    }
+
     /// The next change, if it has arrived.
     pub fn pop(&mut self) -> Option<Change> {
         self.received.pop_front()
@@ -144,6 +148,9 @@ impl Watcher {
             };
             if let Some(item) = item {
                 self.is_over = item.is_err();
+                if matches!(item, Err(ClientError::OldNode)) {
+                    caller.leave_node();
+                }
                 return Some(item);
             }
         }

@@ -58,7 +58,8 @@ impl Website {
             }
             Reply::Described(_) => return,
         };
-        self.traffic.answered(cx.now, (opcode, response), path, || cx.service.node().last_seq());
+        self.traffic
+            .answered(cx.now, (opcode, response.plain()), path, || cx.service.node().last_seq());
     }
 
     pub fn has_viewers(&self) -> bool {

@@ -114,13 +114,38 @@ fn mirror_reloads_after_a_lost_history_and_after_a_restore() {
     assert_eq!(text_of(&mirror.changed().unwrap()), "app/b=v ");
     wait_until("a current copy", || mirror.age() < Duration::from_secs(2));
 
-    node.stop();
-    std::fs::remove_dir_all(node.data()).unwrap();
-    let data = node.data().to_str().unwrap().to_owned();
-    beachd(&["restore", "--no-start", "--from", &backup, "--data-dir", &data], b"").ok();
-    node.restart();
+    // The restore brings a key back into the range that a closure has scanned.
+    let mut counts = Vec::new();
+    let run = client.run(|tx| {
+        counts.push(tx.scan_prefix("app/")?.len());
+        if counts.len() == 1 {
+            node.stop();
+            std::fs::remove_dir_all(node.data()).unwrap();
+            let data = node.data().to_str().unwrap().to_owned();
+            beachd(&["restore", "--no-start", "--from", &backup, "--data-dir", &data], b"").ok();
+            node.restart();
+        }
+        tx.put("count", counts.len().to_string());
+        Ok(())
+    });
+    assert_eq!((run, counts), (Ok(()), vec![1, 2]));
     assert_eq!(text_of(&mirror.changed().unwrap()), "app/a=v app/b=v ");
     assert_eq!(mirror.error(), None);
+}
+
+#[test]
+fn mirror_reports_the_end_of_its_runtime() {
+    let node = Beachd::start();
+    let [first, second] = [(); 2].map(|()| tokio::runtime::Runtime::new().unwrap());
+    let mut mirror = first.block_on(async {
+        let client = aio::Client::with_options(options([&node.listen])).unwrap();
+        client.mirror("app/").await.unwrap()
+    });
+    drop(first);
+    for _ in 0..2 {
+        let error = second.block_on(mirror.changed()).unwrap_err();
+        assert!(error.to_string().contains("runtime has ended"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -270,6 +295,14 @@ async fn async_client_has_the_calls_of_the_blocking_one() {
     assert_eq!(client.list_leases().await.unwrap().len(), 1);
     client.revoke_lease(lease).await.unwrap();
     assert_eq!(client.renew_lease(lease).await.unwrap(), None);
+
+    let stale = ScanOptions { stale: true, ..ScanOptions::prefix("app/") };
+    assert!(client.scan(stale).await.unwrap().staleness().is_some());
+    let campaign = || client.try_campaign("vote", "", HOUR, Duration::ZERO);
+    let leader = campaign().await.unwrap().unwrap();
+    assert!(campaign().await.unwrap().is_none());
+    leader.resign().await.unwrap();
+    client.wait_for_cleanup().await;
 
     client.write(puts(&["app/a", "app0"])).await.unwrap();
     assert!(matches!(client.delete_prefix("").await, Err(ClientError::Invalid(_))));
