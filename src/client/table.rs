@@ -75,7 +75,7 @@ impl Table {
     /// Stores the description. It fails if any key begins with `NAME/`.
     pub fn create(&self, writer: &mut dyn Writer) -> Result<Written, TableError> {
         let first =
-            ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::prefix(&self.prefix()) };
+            ScanOptions { limit: Some(1), keys_only: true, ..ScanOptions::prefix(self.prefix()) };
         let first = writer.scan(first).next().transpose()?;
         match first.filter(|entry| entry.key != self.prefix()) {
             Some(entry) => {

@@ -63,7 +63,7 @@ def correct_refused_install() -> None:
     for number in [1, 2, 3]:
         repeat(f"kubectl exec beachdb-{number} -- beachd health")
     check_only_joins(1)
-    token = run(replace(PAGE["Install"].block(" init "), {" init ": f" {PAGE['Install'].inline('--token-file')} init "})).splitlines()[0]
+    token = run(PAGE["Install"].block(" init ")).splitlines()[0]
     check(" " not in token, f"init prints `{token}` instead of a token")
     run(f"kubectl wait --for condition=ready pods {MEMBERS} --timeout 2m; {UNINSTALL}; {DELETE_DATA}")
 

@@ -51,9 +51,7 @@ The Job therefore takes one flag from a ConfigMap, which a hook replaces. After 
   {{- range list 1 2 3 4 5 -}}
     {{- $hasClaims = or $hasClaims (lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-%s-%d" $name .)) -}}
   {{- end -}}
-  {{- /* The pod's variables name a token that does not exist yet. `init` needs none, but beachctl must be able to read the file. */ -}}
-  {{- $token := ternary "" " --token-file=/etc/hostname" .Values.tls.requireClientCertificates -}}
-  {{- $init := printf "kubectl -n %s exec %s-1 -- beachctl%s --tls-cert=/tls/node/tls.crt --tls-key=/tls/node/tls.key init %s" $namespace $name $token (include "beachdb.members" . | replace "," " ") -}}
+  {{- $init := printf "kubectl -n %s exec %s-1 -- beachctl --tls-cert=/tls/node/tls.crt --tls-key=/tls/node/tls.key init %s" $namespace $name (include "beachdb.members" . | replace "," " ") -}}
   {{- $byHand := printf "upgrade with formCluster=false. If the cluster is new, wait until its pods run, and form it with: %s" $init -}}
   {{- if and (eq .Release.Revision 2) (eq (lookup "v1" "Secret" $namespace (printf "sh.helm.release.v1.%s.v1" .Release.Name) | dig "metadata" "labels" "status" "") "failed") -}}
     {{- fail (printf "The installation has failed, and an upgrade would neither form nor restore the cluster. Run `helm uninstall %s`, which keeps the members' volumes, and install again. Or %s" .Release.Name $byHand) -}}

@@ -240,7 +240,7 @@ fn range_without_keys_is_refused_before_it_is_sent() {
     let mut client = client_of([endpoint]);
     for options in [
         WatchOptions::key(b""),
-        WatchOptions::key(&[b'k'; MAX_KEY_BYTES + 1]),
+        WatchOptions::key([b'k'; MAX_KEY_BYTES + 1]),
         WatchOptions::range(b"b", b"a"),
         WatchOptions::range(b"b", b"b"),
     ] {

@@ -20,7 +20,7 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
     let mut parser = Args::command();
     let line = parser.try_get_matches_from_mut(std::env::args_os());
     let line = line.unwrap_or_else(|e| habits::advise(e).exit());
-    let Args { global, command } = Args::from_arg_matches(&line).unwrap_or_else(|e| e.exit());
+    let Args { mut global, command } = Args::from_arg_matches(&line).unwrap_or_else(|e| e.exit());
     let out = Output { json: global.flags.json };
     // A shell runs this at its start, so it must not need the files that a session reads.
     if let Some(&Command::Completions { shell }) = command.as_ref() {
@@ -33,6 +33,10 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
     if let Some(Command::Cert(args)) = &command {
         return crate::admin::cert::run(out, args)
             .map_or_else(|e| e.report(out), |()| ExitCode::SUCCESS);
+    }
+    // It uses only peer ports, and the first token exists only afterwards.
+    if let Some(Command::Init(_)) = &command {
+        global.login = beachdb_client::LoginArgs::default();
     }
     let mut session = match Session::new(global) {
         Ok(session) => session,

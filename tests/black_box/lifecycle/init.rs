@@ -55,7 +55,8 @@ fn page_creates_a_secure_cluster() {
     let as_client = run(dir, &init.replace("certs/127.0.0.1", "certs/admin"));
     assert!(as_client.unwrap_err().contains("the certificate of a node"));
     assert!(run(dir, init).unwrap().contains("is founded"));
-    assert!(run(dir, init).unwrap().contains("already existed"));
+    let without_token = init.replace(" init ", " --user admin --token-file missing init ");
+    assert!(run(dir, &without_token).unwrap().contains("already existed"));
     run(dir, usage).unwrap();
 
     // A wiped first node founds no second cluster, even if the command lists only this node.
