@@ -46,11 +46,11 @@ test("a visitor's write", async (t) => {
     const [index] = (await page.locator("#written").textContent()).match(/[\d,]+(?=\.$)/);
     assert.ok(before.index < Number(index.replace(",", "")) && Number(index.replace(",", "")) < after.index, index);
     const seq = JSON.parse(beachctl(demo.port, "--json", "get", `visitor/${KEY}`)).seq.toLocaleString("en-US");
-    await shows(page, row(leader), `index ${index}committedversion ${seq}not yet`);
+    await shows(page, row(leader), `index ${index}committedrevision ${seq}not yet`);
     await shows(page, row(follower), "pausednot yet");
     await assertExplained(page);
     await press(page, `Resume node ${follower}`);
-    await shows(page, row(follower), `index ${index}committedversion ${seq}not yet`);
+    await shows(page, row(follower), `index ${index}committedrevision ${seq}not yet`);
   });
 
   await t.test("a flush and a compaction move it into files that exist", async () => {

@@ -55,6 +55,14 @@ def check_formation(helm: Helm, installed: Objects) -> None:
     failed: Json = {**job, "status": {"failed": 7, "conditions": [{"type": "Failed", "lastTransitionTime": "2020-01-02T00:00:00Z"}]}}
     check(forms(members, failed, claim("2020-01-01T00:00:00Z")), "an upgrade does not repeat a failed init")
     check(not forms(members, failed, claim("2020-01-03T00:00:00Z")), "an upgrade repeats init on replaced volumes")
+    helm.refuses("neither members nor volumes", existing=[ca, failed], is_upgrade=True)
+
+    def beside_sidecar(init: Json) -> Json:
+        containers = [{"name": job["spec"]["template"]["spec"]["containers"][0]["name"], "state": init}, {"name": "proxy", "state": {"running": {}}}]
+        return {**stored("Pod", "beachdb-init-1-x", labels={"job-name": "beachdb-init-1"}), "status": {"containerStatuses": containers}}
+
+    check(forms(members, job, beside_sidecar({"waiting": {}})), "an upgrade does not repeat an init that has never run")
+    check(not forms(members, job, beside_sidecar({"terminated": {"exitCode": 0}})), "an upgrade repeats an init that has succeeded beside a sidecar")
     check(not forms({**members, "status": {"replicas": 3, "readyReplicas": 2}}, failed), "an upgrade repeats init although the cluster serves")
 
     check(not has_job(helm.render(OWN_SECRETS, existing=None)), "helm template renders a Job by default")
@@ -162,6 +170,8 @@ def check_names(helm: Helm) -> None:
     check(f"StatefulSet/{name}" in long.render("", [claim]), "a reinstallation leaves its volumes")
     helm.of(f"{LONG_RELEASE}0").refuses("fullnameOverride", existing=[*running.values(), claim])
     long.refuses("cannot change", f"fullnameOverride={name},nameOverride=other", list(running.values()), is_upgrade=True)
+    own = stored("StatefulSet", "beachdb", annotations={"meta.helm.sh/release-name": "beachdb"}) | {"apiVersion": "apps/v1"}
+    helm.refuses("cannot be renamed", "nameOverride=cache,formCluster=false", [own], is_upgrade=True)
 
 
 def check_aliases(helm: Helm) -> None:

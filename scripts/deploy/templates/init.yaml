@@ -22,6 +22,15 @@ The Job therefore takes one flag from a ConfigMap, which a hook replaces. After 
   {{- end -}}
 {{- end -}}
 
+{{- /* A sidecar keeps a Job unfinished after `init` has succeeded. */ -}}
+{{- range (lookup "v1" "Pod" $namespace "").items -}}
+  {{- if regexMatch (printf "^%s-init-[0-9]+$" $name) (dig "metadata" "labels" "job-name" "" .) -}}
+    {{- range dig "status" "containerStatuses" list . -}}
+      {{- $hasFormed = or $hasFormed (and (eq .name "init") (eq (dig "state" "terminated" "exitCode" 1 . | int) 0)) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
 {{- $isDue := false -}}
 {{- if not $hasCluster -}}
   {{- /* The output of `helm template` is applied again and again, so the user must ask for the Job. */ -}}
@@ -36,9 +45,9 @@ The Job therefore takes one flag from a ConfigMap, which a hook replaces. After 
     {{- if dig "metadata" "annotations" "beachdb/old-volumes" "" . -}}
       {{- $isDue = false -}}
     {{- end -}}
-    {{- /* A failed Job shows nothing about a volume that has been replaced since. */ -}}
+    {{- /* A failed Job shows nothing about a volume that has been replaced or removed since. */ -}}
     {{- range dig "status" "conditions" list . -}}
-      {{- if and (eq .type "Failed") (gt (dig "metadata" "creationTimestamp" "" $firstClaim) .lastTransitionTime) -}}
+      {{- if and (eq .type "Failed") (gt (dig "metadata" "creationTimestamp" "9999" $firstClaim) .lastTransitionTime) -}}
         {{- $isDue = false -}}
       {{- end -}}
     {{- end -}}

@@ -19,6 +19,16 @@
   {{- end -}}
 {{- end -}}
 
+{{- /* Helm would delete the members, and create empty ones under the new name. */ -}}
+{{- if and .Chart.IsRoot (not $members) -}}
+  {{- range (lookup "apps/v1" "StatefulSet" $namespace "").items -}}
+    {{- $isOwn := eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name -}}
+    {{- if and $isOwn $.Release.IsUpgrade -}}
+      {{- fail (printf "The members %s cannot be renamed to %s. Change nameOverride and fullnameOverride back" .metadata.name $name) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
 {{- /* Kubernetes would refuse the StatefulSet's new selector, but only after the Services have lost their pods. */ -}}
 {{- $selected := dig "spec" "selector" "matchLabels" "app.kubernetes.io/name" $application $members -}}
 {{- if ne $selected $application -}}

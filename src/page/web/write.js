@@ -36,8 +36,8 @@ function stages({ node, state, raft }, { index, seq, places }, term) {
   const isCommitted = raft.commit >= index || isApplied;
   const isAppended = isCommitted || (raft.last >= index && term !== undefined && termAt(raft, index) === term);
 
-  const log = raft.first > index ? passed("released") : holding(`index ${count(index)}`);
-  const memtable = place?.is_flushed ? passed("flushed") : holding(`version ${count(seq)}`);
+  const log = raft.first > index ? passed("removed") : holding(`index ${count(index)}`);
+  const memtable = place?.is_flushed ? passed("flushed") : holding(`revision ${count(seq)}`);
   return [isAppended ? log : waiting(), isCommitted ? passed("committed") : waiting(), isApplied ? memtable : waiting(), sstable];
 }
 
@@ -48,7 +48,7 @@ function journey(write, nodes) {
   return [
     h("p", { id: "written" }, h("code", {}, write.key), " = ", h("code", {}, write.value), ` is log entry ${count(write.index)}.`),
     table(["Node", "Log", "Commit", "Memtable", "Sstable"], rows),
-    h("p.quiet", {}, "A node flushes its memtable when the load has filled it. Pause a follower before you write, and it stays behind."),
+    h("p.quiet", {}, "A node flushes its memtable when the load has filled it. To see a follower lag, pause it before you write."),
   ];
 }
 
