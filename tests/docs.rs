@@ -214,7 +214,7 @@ fn assert_marked(root: &Path, mark: &str, listed: &BTreeSet<String>) {
             let (attributes, rest) = item.split_once("fn ").unwrap();
             let runs = runs_in_ci(root, file, attributes, rest.split('(').next().unwrap());
             for id in ids.split(", ") {
-                assert!(listed.contains(id), "{file:?}: docs/guarantees.md lacks `{mark}: {id}`");
+                assert!(listed.contains(id), "{file:?}: tests/guarantees.md lacks `{mark}: {id}`");
                 if runs {
                     untested.remove(id);
                 }
@@ -241,6 +241,12 @@ fn tests_outside_ci_are_noticed() {
     ] {
         assert!(!runs_in_ci(root, Path::new(file), attributes, "name"), "{file}: {attributes}");
     }
+}
+
+/// The numbered guarantees, without their exceptions.
+fn rules() -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/guarantees.md");
+    std::fs::read_to_string(path).unwrap().split_once("\n## Exceptions\n").unwrap().0.to_owned()
 }
 
 /// The id and the promise, if this line is the row of a guarantee.
@@ -281,16 +287,14 @@ fn misplaced_guarantees(page: &str) -> Vec<&str> {
 
 #[test]
 fn guarantees_have_at_most_50_words() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
+    let page = rules();
     let long = long_guarantees(&page);
-    assert!(long.is_empty(), "{long:?} exceed 50 words: move their exceptions to docs/limits.md");
+    assert!(long.is_empty(), "{long:?} exceed 50 words: move their exceptions to the end");
 }
 
 #[test]
 fn guarantees_are_under_the_heading_of_their_letter() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
+    let page = rules();
     let misplaced = misplaced_guarantees(&page);
     assert!(misplaced.is_empty(), "move {misplaced:?} to the other guarantees of their letter");
 }
@@ -307,7 +311,7 @@ fn guarantees_that_are_long_or_misplaced_are_noticed() {
 #[test]
 fn guarantees_have_tests_and_marks_have_guarantees() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
+    let page = rules();
     let listed = guarantees(&page);
     let unique: BTreeSet<String> = listed.iter().cloned().collect();
     assert!(unique.len() > 80, "only {} guarantees: is the page still read right?", unique.len());
@@ -330,7 +334,7 @@ fn guarantees_of_library(page: &str, library: &str) -> BTreeSet<String> {
 #[test]
 fn guarantees_of_libraries_have_tests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
+    let page = rules();
     for library in ["client", "Db"] {
         let listed = guarantees_of_library(&page, library);
         assert_marked(root, &format!("Guarantee ({library})"), &listed);

@@ -236,7 +236,7 @@ settings! {
         help: "Let the leader answer reads without asking the other nodes. It does so only while all nodes are connected and have this \
                setting and the same --election-timeout. To change one of these settings, restart the nodes one by one. No node's clock may run \
                more than 20 % faster than another's. If a virtual machine's clock stops while the machine is paused or migrated, reads may miss writes",
-        manual: "Let the leader answer reads without asking the other nodes. See [guarantee R3](guarantees.md#reads)", ..TUNING }
+        manual: "Let the leader answer reads without asking the other nodes. See [its conditions](guarantees.md#reads)", ..TUNING }
     MOVE_LEADER: bool = { name: "move-leader", form: Switch, metavar: "MOVE_LEADER", default: Fixed("true"),
         help: "Move the leadership to a better connected voter, at most once a minute. If false, this node neither begins nor receives such a move",
         ..TUNING }
