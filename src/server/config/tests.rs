@@ -337,9 +337,10 @@ fn restore_takes_the_settings_of_the_daemon_and_needs_a_name_for_the_cluster() {
 /// Every command that opens a data directory finds it in `BEACHD_DATA_DIR`, as the daemon does.
 #[test]
 fn every_command_finds_the_data_where_the_daemon_does() {
-    // `health` asks a running node, `demo` has a temporary directory, and `etcd` has other flags.
-    let has_data =
-        |command: &&clap::Command| !["health", "demo", "etcd"].contains(&command.get_name());
+    // `health` asks a running node, `demo` and `export` have temporary directories, and `etcd` has
+    // other flags.
+    let others = ["health", "demo", "export", "etcd"];
+    let has_data = |command: &&clap::Command| !others.contains(&command.get_name());
     for command in Cli::command().get_subcommands().filter(has_data) {
         let argument = command.get_arguments().find(|a| a.get_long() == Some("data-dir"));
         let variable = argument.and_then(clap::Arg::get_env).and_then(OsStr::to_str);

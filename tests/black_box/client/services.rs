@@ -166,8 +166,6 @@ async fn full_mirror_keeps_its_view_until_the_prefix_shrinks() {
     assert_eq!(text_of(&mirror.changed().await.unwrap()), "app/a=2 ");
 }
 
-/// Guarantee: K11
-/// Guarantee (client): K11
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_closures_lose_no_increment() {
     let node = Beachd::start();
@@ -190,6 +188,7 @@ async fn concurrent_closures_lose_no_increment() {
 }
 
 /// Guarantee: K11
+/// Guarantee (client): K11
 #[test]
 fn closure_conflicts_with_each_change_of_what_it_has_read() {
     let node = Beachd::start();
