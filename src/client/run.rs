@@ -24,10 +24,10 @@
 //! - After a commit whose outcome is [unknown](ClientError::Unknown), the closure is not repeated.
 //!
 //! The commit is a [transaction](crate::txn), so by default a closure that writes may read at most
-//! 128 keys, and write 128. A scan counts as its keys plus one, and as one write.
+//! 128 keys, and write 128. A scan counts as its keys plus one.
 
 use crate::blocking::block_on;
-use crate::core::run::{Attempt, Next, Retries, is_committed};
+use crate::core::run::{Attempt, Next, Retries};
 use crate::{Client, ClientError, LeaseId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ impl Client {
             let result = work(&mut tx);
             match tx.attempt.end(result)? {
                 Next::Return(value) => return Ok(value),
-                Next::Commit(txn, value) if is_committed(self.commit(&txn))? => return Ok(value),
+                Next::Commit(txn, value) if self.commit(&txn)?.succeeded => return Ok(value),
                 Next::Commit(..) | Next::Repeat => block_on(retries.pause(&mut self.core))?,
             }
         }

@@ -3,7 +3,7 @@
 use super::Client;
 use super::driver::Tasks;
 use crate::core::Caller;
-use crate::core::run::{Attempt, Next, Retries, is_committed};
+use crate::core::run::{Attempt, Next, Retries};
 use crate::{ClientError, LeaseId, locked};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ impl Client {
             match next {
                 Next::Return(value) => return Ok(value),
                 Next::Commit(txn, value) => {
-                    if is_committed(self.commit(&txn).await)? {
+                    if self.commit(&txn).await?.succeeded {
                         return Ok(value);
                     }
                 }

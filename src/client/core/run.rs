@@ -8,7 +8,7 @@
 
 use super::scan::Pager;
 use super::{Caller, Driver};
-use crate::{ClientError, Effect, ErrorCode, ScanOptions, TxnResult};
+use crate::{ClientError, ErrorCode, ScanOptions};
 use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
@@ -62,14 +62,6 @@ impl Retries {
         }
         caller.pause(pause).await;
         Ok(())
-    }
-}
-
-/// Whether a commit was applied. `false` means that the closure must be repeated.
-pub(crate) fn is_committed(result: Result<TxnResult, ClientError>) -> Result<bool, ClientError> {
-    match result {
-        Err(error) if is_conflict(&error) && error.effect() == Effect::NotApplied => Ok(false),
-        result => Ok(result?.succeeded),
     }
 }
 
@@ -164,11 +156,6 @@ impl Attempt {
         let compare =
             |start, end, is, seq| Compare { start, end, target: CompareTarget::Modified(seq), is };
         let snapshot = self.snapshot.unwrap_or_default();
-        // A restore can bring back a deleted key with its old number, but it also ends the history.
-        let in_history = self.scanned.first().map(|prefix| {
-            let (start, end) = (prefix.clone(), Some(prefix_end(prefix).unwrap_or_default()));
-            TxnOp::Read { start, end, limit: 1, keys_only: true, count: false, snapshot }
-        });
         let keys =
             self.read.into_iter().map(|(key, seq)| compare(key, None, CompareIs::Equal, seq));
         let ranges = self.scanned.into_iter().map(|prefix| {
@@ -180,10 +167,6 @@ impl Attempt {
             Some((value, lease)) => TxnOp::Put { key, value: value.into(), lease },
             None => TxnOp::Delete { key },
         });
-        Txn {
-            compares: keys.chain(ranges).collect(),
-            then_ops: writes.chain(in_history).collect(),
-            ..Txn::default()
-        }
+        Txn { compares: keys.chain(ranges).collect(), then_ops: writes.collect(), ..Txn::default() }
     }
 }

@@ -114,21 +114,11 @@ fn mirror_reloads_after_a_lost_history_and_after_a_restore() {
     assert_eq!(text_of(&mirror.changed().unwrap()), "app/b=v ");
     wait_until("a current copy", || mirror.age() < Duration::from_secs(2));
 
-    // The restore brings a key back into the range that a closure has scanned.
-    let mut counts = Vec::new();
-    let run = client.run(|tx| {
-        counts.push(tx.scan_prefix("app/")?.len());
-        if counts.len() == 1 {
-            node.stop();
-            std::fs::remove_dir_all(node.data()).unwrap();
-            let data = node.data().to_str().unwrap().to_owned();
-            beachd(&["restore", "--no-start", "--from", &backup, "--data-dir", &data], b"").ok();
-            node.restart();
-        }
-        tx.put("count", counts.len().to_string());
-        Ok(())
-    });
-    assert_eq!((run, counts), (Ok(()), vec![1, 2]));
+    node.stop();
+    std::fs::remove_dir_all(node.data()).unwrap();
+    let data = node.data().to_str().unwrap().to_owned();
+    beachd(&["restore", "--no-start", "--from", &backup, "--data-dir", &data], b"").ok();
+    node.restart();
     assert_eq!(text_of(&mirror.changed().unwrap()), "app/a=v app/b=v ");
     assert_eq!(mirror.error(), None);
 }

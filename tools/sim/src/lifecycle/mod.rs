@@ -112,7 +112,7 @@ pub(crate) const fn adjust(shape: &mut Shape) {
 /// Runs the tasks of a world.
 pub(crate) fn operate(mut world: World, options: &RunOptions) -> RunReport {
     let lasting = clients::LastingClients::new(&world.witness, world.random.fork());
-    let executor = programs::start(&mut world);
+    let executor = programs::start(&mut world, options.seed);
     let clients: Vec<Box<dyn Clients>> = vec![Box::new(lasting), Box::new(executor.clone())];
     world.clients = Box::new(clients);
     let mut site = Site::new(world);

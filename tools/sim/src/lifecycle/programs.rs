@@ -50,17 +50,31 @@ const UNKNOWN_LEASE: LeaseId = LeaseId(u64::MAX / 3);
 const LOCK_TTL: Duration = Duration::from_secs(2);
 
 /// Starts the programs of a run.
-pub fn start(world: &mut World) -> Executor {
+pub fn start(world: &mut World, seed: u64) -> Executor {
+    // The other runs have less traffic, and thus other races.
+    let has_services = !seed.is_multiple_of(3);
     let executor = Executor::new(&world.witness, world.port.dialer.host());
     for _ in 0..PROGRAMS {
         let (slots, uses_tls) = (world.machines.len(), world.deployment.uses_tls);
-        executor.spawn(supervise(executor.clone(), world.random.fork(), slots, uses_tls));
+        executor.spawn(supervise(
+            executor.clone(),
+            world.random.fork(),
+            slots,
+            uses_tls,
+            has_services,
+        ));
     }
     executor
 }
 
 /// Runs one program after the other.
-async fn supervise(executor: Executor, mut random: SimRandom, slots: usize, uses_tls: bool) {
+async fn supervise(
+    executor: Executor,
+    mut random: SimRandom,
+    slots: usize,
+    uses_tls: bool,
+    has_services: bool,
+) {
     loop {
         let count = pick(&mut random, &[1, 1, 2, 3 * slots]);
         let given: BTreeSet<_> = (0..count).map(|_| random.below(slots as u64) as usize).collect();
@@ -87,8 +101,10 @@ async fn supervise(executor: Executor, mut random: SimRandom, slots: usize, uses
         program.spawn(program.clone().write(random.fork()));
         program.spawn(program.clone().watch(random.fork()));
         program.spawn(program.clone().lock(random.fork()));
-        program.spawn(program.clone().mirror(random.fork()));
-        program.spawn(program.clone().count(random.fork()));
+        if has_services {
+            program.spawn(program.clone().mirror(random.fork()));
+            program.spawn(program.clone().count(random.fork()));
+        }
         program.runtime.timer(program.ends_at).await;
     }
 }
