@@ -1,5 +1,5 @@
 //! [`ArchiverClient`]: runs the real archiver on a machine of its own, which crashes, and whose
-//! disk fails. The world [restores](crate::world) the archive at the end of the run.
+//! disk fails. The world restores the archive at the end of the run.
 
 use super::history::History;
 use crate::hooks::{ClientPort, Clients, Setup, broken};
