@@ -31,7 +31,7 @@ type Destination = (Vec<String>, String, Option<Login>);
 
 static KEEPERS: Mutex<Vec<(Destination, Weak<Keeper<Blocking>>)>> = Mutex::new(Vec::new());
 
-/// Runs a call of the core that has the driver [`Blocking`].
+/// Runs a call of the core that has the driver `Blocking`.
 pub fn block_on<T>(call: impl Future<Output = T>) -> T {
     match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,

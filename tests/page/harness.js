@@ -86,11 +86,16 @@ export async function startDemo(env, port) {
 /** @param {import("playwright-core").Page} page */
 export const leaderOf = async (page) => (await page.locator("#leader", { hasText: "leads" }).textContent())?.match(/\d+/)?.[0] ?? assert.fail("no leader");
 
+/** @typedef {import("playwright-core").Page} Page */
+
+/** @param {Page} page @param {string} selector @param {string | RegExp} [hasText] @param {{ timeout?: number }} [options] */
 export const shows = (page, selector, hasText, options) => page.locator(selector, { hasText }).first().waitFor(options);
+/** @param {Page} page @param {string} name */
 export const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
+/** @param {number} port @param {string[]} args */
 export const beachctl = (port, ...args) => execFileSync(program("beachctl"), [`--endpoints=127.0.0.1:${port}`, "--timeout=30s", ...args], { env: {} }).toString();
 
-/** Asserts that each label on the page has a tooltip. */
+/** Asserts that each label on the page has a tooltip. @param {Page} page */
 export async function assertExplained(page) {
   const labels = page.locator("h2, h3, thead th, dt, .bar > :first-child, .key, #demo button, [data-label]");
   const unexplained = await labels.evaluateAll((all) => all
