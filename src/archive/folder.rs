@@ -143,7 +143,7 @@ pub struct Base {
     pub section: Section,
 }
 
-/// A file of a folder, for a reader.
+/// A file that a reader gets from a folder.
 pub type Input = BufReader<FileReader>;
 
 /// The folder of one cluster in an archive. All methods block.

@@ -20,7 +20,7 @@ pub enum BackupRead {
     BeginBase,
     /// The value is the part of the sstables at this offset.
     Part(u64),
-    /// Like `Begin`, for a backup without the history. The head describes no sstables.
+    /// Like `Begin`, but the backup omits the history. The head describes no sstables.
     BeginKeys,
     /// The value has the next [`LiveKey`]s. It is empty after the last one.
     NextKeys,

@@ -49,7 +49,7 @@ impl Client {
         self.try_run(work)
     }
 
-    /// Like [`Client::run`], for a closure that has errors of its own.
+    /// Like [`Client::run`], but the closure has its own error type.
     pub fn try_run<T, E: From<ClientError>>(
         &mut self,
         mut work: impl FnMut(&mut Transaction<'_>) -> Result<T, E>,

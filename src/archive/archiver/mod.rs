@@ -88,7 +88,7 @@ pub enum Event {
     Base(Position),
     /// The files before this base are removed.
     Removed(FileName),
-    /// The cluster has several regions. The archiver can do no more.
+    /// The cluster has several regions. The archiver cannot continue.
     Split,
 }
 
@@ -349,7 +349,7 @@ impl Archiver {
             return Ok(());
         }
 
-        // 4. The pages go straight to the file, so a long piece needs no more memory.
+        // 4. The pages go straight to the file, so a long piece needs no extra memory.
         let name = FileName::piece(head.first, end.index);
         let not_written = |error| Miss::Folder(self.folder.error(name, error));
         let invalid = || Miss::NoReply(format!("{address} has sent invalid entries"));

@@ -48,7 +48,7 @@ impl Client {
         self.try_run(work).await
     }
 
-    /// Like [`Client::run`], for a closure that has errors of its own.
+    /// Like [`Client::run`], but the closure has its own error type.
     pub async fn try_run<T, E: From<ClientError>, F: Future<Output = Result<T, E>>>(
         &self,
         mut work: impl FnMut(Transaction) -> F,

@@ -1,4 +1,4 @@
-//! [`LiveKeys`]: reads the current version of each key and row, for a backup without the history.
+//! [`LiveKeys`]: gives a backup without history the current version of each key and row.
 
 use crate::EngineError;
 use crate::context::Context;

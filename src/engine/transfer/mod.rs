@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`snapshot`] | sending sstables to another replica, and installing received ones |
 //! | [`checkpoint`] | a copy of the flushed data, made with hard links |
-//! | `live` | reads the current version of each key, for a backup without the history |
+//! | `live` | gives a backup without history the current version of each key |
 //! | `bulk` | builds the files of a new engine from imported versions |
 
 pub(crate) mod bulk;

@@ -4,7 +4,7 @@
 //!  one thread for each node   reports the progress, twice a second
 //!  the main thread            chooses the cluster, and copies a piece each second
 //!  one thread                 takes bases, and removes old chains
-//!  two threads                run --after, for the bases and for the pieces
+//!  two threads                run --after: one on bases, one on pieces
 //! ```
 //!
 //! Invariants:
