@@ -17,20 +17,20 @@ mod notes;
 
 use crate::bulk::progress::Progress;
 use crate::cli::args::Backup;
-use crate::cluster::regions;
 use crate::cluster::session::Session;
+use crate::cluster::{queries, regions};
 use crate::keys::outcome::print_staleness;
 use crate::text::exit::Exit;
 use crate::text::output::Failure;
+use crate::text::printable::invalid_reply;
 use beachdb_archive::FileError;
 use beachdb_archive::backup::{BackupWriter, Origin};
 use beachdb_base::SequenceNumber;
 use beachdb_base::backup::{BackupRead, RegionHead};
-use beachdb_client::{Client, ClientError, ErrorCode};
+use beachdb_client::{ClientError, ErrorCode};
 use beachdb_env::os::wall_clock;
 use beachdb_proto::{Request, Response};
 use beachdb_terminal::text::size;
-use bytes::Bytes;
 use destination::{Destination, NO_BACKUP, not_written};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -105,7 +105,7 @@ fn download(
     let mut client = session.connect(&endpoint)?;
     client.set_timeout(args.wait.max(session.global.timeout));
     let begin = if args.no_history { BackupRead::BeginKeys } else { BackupRead::Begin };
-    let head = RegionHead::decode(&get(&mut client, &begin.key())?).ok_or_else(|| {
+    let head = RegionHead::decode(&queries::get(&mut client, &begin.key())?).ok_or_else(|| {
         Failure::Failed(format!(
             "{endpoint} replied in an unknown format; use a beachctl of its version"
         ))
@@ -123,7 +123,7 @@ fn download(
     let (mut pace, mut bytes) = (Pace::new(args.rate), 0);
     while let Some(read) = writer.next_read() {
         pace.wait();
-        let part = get(&mut client, &read.key()).map_err(|error| {
+        let part = queries::get(&mut client, &read.key()).map_err(|error| {
             Failure::NotServed(format!("the download has failed: {error}; {NO_BACKUP}"))
         })?;
         writer.add(&part).map_err(not_written)?;
@@ -173,28 +173,12 @@ fn select_node(session: &mut Session, is_stale: bool) -> Result<SequenceNumber, 
     }
     match client.call(&Request::Get { key: &key, snapshot: SequenceNumber::ZERO }) {
         Ok(Response::Value { applied, .. } | Response::NotFound { applied }) => Ok(applied),
-        Ok(other) => Err(unexpected(client, &other).into()),
+        Ok(other) => Err(invalid_reply(client, format!("unexpected reply to GET: {other:?}")))?,
         Err(error) if Exit::of(&error) == Exit::NotServed => Err(Failure::Noted(
             error,
             "no backup was made. If the cluster has lost its majority, use --stale",
         )),
         Err(error) => Err(error.into()),
-    }
-}
-
-/// The value of a reserved key.
-fn get(client: &mut Client, key: &[u8]) -> Result<Bytes, ClientError> {
-    match client.call(&Request::Get { key, snapshot: SequenceNumber::ZERO })? {
-        Response::Value { value, .. } => Ok(value),
-        other => Err(unexpected(client, &other)),
-    }
-}
-
-fn unexpected(client: &Client, response: &Response) -> ClientError {
-    ClientError::Protocol {
-        endpoint: client.endpoint().to_owned(),
-        cause: format!("unexpected reply to GET: {response:?}"),
-        effect: beachdb_client::Effect::None,
     }
 }
 

@@ -6,17 +6,21 @@ use crate::cli::args::Compact;
 use crate::cluster::regions;
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
-use crate::text::printable;
+use crate::text::printable::fetch;
 use beachdb_client::{AdminRequest, Client};
-use beachdb_proto::documents::{Document, Stats};
+use beachdb_proto::documents::Stats;
 use beachdb_terminal::text::size;
 use serde_json::{Value, json};
 use std::time::Instant;
 
-/// `compact`: each region of the node, one after the other.
+/// Compacts each region of the node, one after the other.
 pub fn compact(session: &mut Session, args: &Compact) -> Result<(), Failure> {
     let [start, end] = range_of(args)?;
     let request = AdminRequest::Compact { start: &start, end: &end };
+    if args.all_nodes {
+        return on_all_nodes(session, &request);
+    }
+
     let client = this_node(session)?;
     let compact_at = |mut client| {
         let answer = run(&mut client, &request, args.no_wait)?;
@@ -36,16 +40,14 @@ pub fn compact(session: &mut Session, args: &Compact) -> Result<(), Failure> {
 }
 
 /// `compact --all-nodes`. A member that fails does not stop the others.
-pub(crate) fn on_all_nodes(session: &mut Session, args: &Compact) -> Result<(), Failure> {
-    let [start, end] = range_of(args)?;
-    let request = AdminRequest::Compact { start: &start, end: &end };
+fn on_all_nodes(session: &mut Session, request: &AdminRequest<'_>) -> Result<(), Failure> {
     let (endpoints, unknown) = regions::replicas(session)?;
     let mut failures: Vec<_> =
         unknown.iter().map(|node| format!("node {node}: its client address is unknown")).collect();
 
     let mut freed = 0;
     for endpoint in endpoints {
-        match reclaim(session, &endpoint, &request) {
+        match reclaim(session, &endpoint, request) {
             Ok(bytes) => freed += bytes,
             Err(Failure::OutputClosed) => {}
             Err(failure) => failures.push(format!("{endpoint}: {failure}")),
@@ -65,7 +67,7 @@ pub(crate) fn on_all_nodes(session: &mut Session, args: &Compact) -> Result<(), 
 /// Compacts one replica, and returns the bytes by which its sstables have shrunk.
 fn reclaim(session: &Session, endpoint: &str, request: &AdminRequest<'_>) -> Result<u64, Failure> {
     let mut client = session.connect(endpoint)?;
-    let before = stats(&mut client)?.engine.table_bytes.unwrap_or(0);
+    let before = fetch::<Stats>(&mut client, Client::stats)?.engine.table_bytes.unwrap_or(0);
     let mut answer = run(&mut client, request, false)?;
     let after = answer["table_bytes"].as_u64().unwrap_or(0);
 
@@ -98,18 +100,13 @@ fn range_of(args: &Compact) -> Result<[Vec<u8>; 2], Failure> {
     Ok([start, end])
 }
 
-fn stats(client: &mut Client) -> Result<Document<Stats>, Failure> {
-    let text = client.stats()?;
-    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATS is {why}")))
-}
-
 /// Starts a compaction, and waits for its end unless `no_wait`. Returns the result for `--json`.
 fn run(client: &mut Client, request: &AdminRequest<'_>, no_wait: bool) -> Result<Value, Failure> {
     client.admin(request)?;
     let begun = Instant::now();
     let mut printed_at = begun;
     loop {
-        let stats = stats(client)?;
+        let stats = fetch::<Stats>(client, Client::stats)?;
         let engine = &stats.engine;
         let state = engine.compaction_state.as_deref().unwrap_or("unknown");
         let is_done = !engine.compaction_asked_for;

@@ -63,7 +63,7 @@ fn list(session: &mut Session) -> Result<(), Failure> {
     }
     let head =
         ["NODE", "ROLE", "INCARNATION", "PEER ADDRESS", "CLIENT ADDRESS", "STATE", "MATCHED"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     let address = |address: &String| or_dash(Some(address).filter(|address| !address.is_empty()));
     for member in &document.members {
         let state = match &member.progress {
@@ -86,8 +86,9 @@ fn list(session: &mut Session) -> Result<(), Failure> {
         let row = [&planned.node.to_string(), "planned", "-", &planned.planned_at, "-", "-", "-"];
         rows.push(row.map(str::to_owned).to_vec());
     }
-    table(&rows)?;
-    if rows.len() == 1 {
+    let is_empty = rows.is_empty();
+    table(&head, rows)?;
+    if is_empty {
         eprintln!("beachctl: node {} knows no members; it is waiting to be added", document.node);
     }
     if !document.committed {

@@ -24,7 +24,7 @@ use beachdb_base::query::Query;
 use beachdb_base::{LogIndex, NodeId};
 use beachdb_client::ask_node;
 use beachdb_client::{AdminRequest, Client, ClientError, Effect, ErrorCode};
-use beachdb_proto::documents::{Document, MembersStatus, Status};
+use beachdb_proto::documents::{Document, MemberStatus, MembersStatus, Status};
 use beachdb_terminal::text::or_dash;
 use std::time::{Duration, Instant};
 
@@ -90,22 +90,23 @@ pub(super) fn members(session: &mut Session) -> Result<Document<MembersStatus>, 
         }
     }
     let Some(address) = leader_elsewhere(&document) else { return Ok(document) };
-    let leader = session.connect(&address).and_then(|mut c| ask(&mut c));
-    match leader {
-        Ok(of_leader) => Ok(of_leader),
-        Err(e) => {
-            let node = document.node;
-            let leader = or_dash(document.leader);
-            eprintln!(
-                "beachctl: this is the view of node {node}. The leader, node {leader}, did not reply: {e}"
-            );
-            Ok(document)
-        }
-    }
+    session.connect(&address).and_then(|mut client| ask(&mut client)).or_else(|e| {
+        let (node, leader) = (document.node, or_dash(document.leader));
+        eprintln!(
+            "beachctl: this is the view of node {node}. The leader, node {leader}, did not reply: {e}"
+        );
+        Ok(document)
+    })
 }
 
 pub(super) fn ask(client: &mut Client) -> Result<Document<MembersStatus>, ClientError> {
     printable::fetch(client, Client::members)
+}
+
+/// The STATUS of the node at `address`, even if it waits to be added.
+pub(super) fn status_at(session: &Session, address: &str) -> Result<Document<Status>, ClientError> {
+    let options = session.options(&[address.to_owned()]);
+    ask_node(options, |client| printable::fetch(client, Client::status))
 }
 
 /// The client address of the leader, unless the document is from the leader.
@@ -190,11 +191,7 @@ enum MemberState {
     /// Only the leader knows which members are up, and it did not reply.
     Unknown,
     Absent,
-    Unreachable {
-        peer_address: String,
-        client_address: String,
-        incarnation: String,
-    },
+    Unreachable,
     LiveLearner,
     LiveVoter,
 }
@@ -208,11 +205,7 @@ fn find(document: &MembersStatus, node: NodeId) -> MemberState {
     match (live, member.is_voter()) {
         (true, true) => MemberState::LiveVoter,
         (true, false) => MemberState::LiveLearner,
-        (false, _) => MemberState::Unreachable {
-            peer_address: member.peer_address.clone(),
-            client_address: member.client_address.clone(),
-            incarnation: member.incarnation.clone(),
-        },
+        (false, _) => MemberState::Unreachable,
     }
 }
 
@@ -227,9 +220,8 @@ fn members_after_restart(
     loop {
         let document = members(session)?;
         let Some(member) = document.member(node.0) else { return Ok(document) };
-        let known = (member.incarnation.as_str(), document.cluster_uid.as_deref());
         let is_outdated = find(&document, node) == MemberState::LiveVoter
-            && check_new_incarnation(session, node, &member.client_address, known).is_ok();
+            && check_new_incarnation(session, &document, member).is_ok();
         if !is_outdated || Instant::now() >= until {
             return Ok(document);
         }
@@ -269,16 +261,17 @@ pub(super) fn make_voter(
                 )));
             }
         },
-        MemberState::Unreachable { peer_address, client_address, incarnation } => {
+        MemberState::Unreachable => {
+            let member = document.member(node.0).expect("only a member is unreachable");
+            let incarnation = &member.incarnation;
             let peer = match &args.peer {
                 Some(peer) => {
                     check_address(session, node, peer)?;
                     peer.clone()
                 }
                 None => {
-                    let known = (incarnation.as_str(), document.cluster_uid.as_deref());
-                    check_new_incarnation(session, node, &client_address, known)?;
-                    peer_address
+                    check_new_incarnation(session, &document, member)?;
+                    member.peer_address.clone()
                 }
             };
             let region =
@@ -312,21 +305,20 @@ fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Res
 /// that is only down stays a member.
 fn check_new_incarnation(
     session: &Session,
-    node: NodeId,
-    client_address: &str,
-    (incarnation, cluster_uid): (&str, Option<&str>),
+    members: &MembersStatus,
+    member: &MemberStatus,
 ) -> Result<(), Failure> {
-    let options = session.options(&[client_address.to_owned()]);
-    let why = match ask_node(options, |client| printable::fetch::<Status>(client, Client::status)) {
+    let MemberStatus { node, client_address, .. } = member;
+    let why = match status_at(session, client_address) {
         Err(e) => format!("does not reply ({e})"),
-        Ok(status) if status.node != Some(node.0) => {
+        Ok(status) if status.node != Some(*node) => {
             format!("is not at {client_address}, where node {} replies", or_dash(status.node))
         }
         // A node that waits to be added has no uid, or that of this cluster.
-        Ok(status) if status.cluster_uid.as_deref().is_some_and(|uid| Some(uid) != cluster_uid) => {
+        Ok(status) if status.cluster_uid.is_some() && status.cluster_uid != members.cluster_uid => {
             "was started without --join, and has formed a cluster of its own".to_owned()
         }
-        Ok(status) if status.incarnation.as_deref() != Some(incarnation) => return Ok(()),
+        Ok(status) if status.incarnation.as_ref() != Some(&member.incarnation) => return Ok(()),
         Ok(_) => "still runs on its old disk".to_owned(),
     };
     Err(Failure::Failed(format!(
@@ -362,11 +354,7 @@ mod tests {
     #[test]
     fn replace_goes_on_where_it_was_interrupted() {
         let node = NodeId(2);
-        let gone = MemberState::Unreachable {
-            peer_address: "b:2".into(),
-            client_address: "b:1".into(),
-            incarnation: "ab".into(),
-        };
+        let gone = MemberState::Unreachable;
         assert_eq!(find(&members("voter", false), node), gone);
         assert_eq!(find(&members("learner", false), node), gone);
         assert_eq!(find(&members("learner", true), node), MemberState::LiveLearner);

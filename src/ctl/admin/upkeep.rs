@@ -5,7 +5,7 @@ use crate::cli::args::{Checkpoint, Verify};
 use crate::cluster::regions;
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
-use crate::text::printable;
+use crate::text::printable::fetch;
 use beachdb_base::RegionId;
 use beachdb_base::region::KeyRange;
 use beachdb_base::usage::ScrubReport;
@@ -28,12 +28,6 @@ pub(super) fn this_node(session: &mut Session) -> Result<Client, Failure> {
     Ok(session.connect(&endpoint)?)
 }
 
-/// The node's STATUS.
-fn status(client: &mut Client) -> Result<Document<Status>, Failure> {
-    let text = client.status()?;
-    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATUS is {why}")))
-}
-
 /// The STATUS of a node that has started some work. Fails if the node has restarted since, because
 /// it has then forgotten the work.
 pub(super) fn status_since(
@@ -41,14 +35,15 @@ pub(super) fn status_since(
     begun: Instant,
 ) -> Result<Document<Status>, Failure> {
     let ms = begun.elapsed().as_millis() as u64;
-    let status = status(client)?;
+    let status = fetch::<Status>(client, Client::status)?;
     if status.uptime_ms.is_some_and(|uptime| uptime < ms) {
-        return Err(Failure::NotServed(format!(
-            "node {} was restarted, and may not have completed the work",
-            or_dash(status.node)
-        )));
+        return Err(restarted(&or_dash(status.node)));
     }
     Ok(status)
+}
+
+fn restarted(node: &str) -> Failure {
+    Failure::NotServed(format!("node {node} was restarted, and may not have completed the work"))
 }
 
 /// `checkpoint`: one for each region.
@@ -101,7 +96,7 @@ fn checkpoint_here(
 
     let request = AdminRequest::Checkpoint { dir };
     let index = client.with_timeout(args.wait.max(timeout), |client| client.admin(&request))?;
-    let status = status(&mut client)?;
+    let status = fetch::<Status>(&mut client, Client::status)?;
     if let Some(keys) = keys
         && let Some(id) = status.region.map(RegionId)
         && client.regions()?.map.get(id).is_none_or(|own| own.range != *keys)
@@ -168,11 +163,7 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
         let status = status_since(&mut client, begun)?;
         let in_region = status.region.map_or_else(String::new, |n| format!(" in region {n}"));
         let node = format!("{}{in_region}", or_dash(status.node));
-        let Some(verify) = &status.verify else {
-            return Err(Failure::NotServed(format!(
-                "node {node} was restarted, and may not have completed the work"
-            )));
-        };
+        let Some(verify) = &status.verify else { return Err(restarted(&node)) };
         let ScrubReport { bytes, total_bytes: total, tables, segments, damaged, .. } =
             verify.report;
         let mut answer = serde_json::json!(verify);

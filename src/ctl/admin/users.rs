@@ -36,18 +36,16 @@ pub fn run(session: &mut Session, command: &User) -> Result<(), Failure> {
         User::Grant(grant) => {
             let rights = rights(grant);
             let prefix = granted("PREFIX", &grant.prefix, grant.backslashes, grant.all_keys)?;
-            let index = self::grant(session, &grant.name, prefix, rights)?;
-            done(
-                session,
-                &grant.name,
-                index,
-                &format!("may {} keys with this prefix", rights.name()),
-            )
+            let user = grant.name.clone();
+            let index = change(session, &AccessChange::Grant { user, prefix, rights })?;
+            let what = format!("may {} keys with this prefix", rights.name());
+            done(session, &grant.name, index, &what)
         }
         User::Revoke(revoke) => {
             let prefix = revoke.backslashes.key("PREFIX", &revoke.prefix, false)?;
             check_granted(session, &revoke.name, &prefix)?;
-            let index = self::grant(session, &revoke.name, prefix, Rights::default())?;
+            let (user, rights) = (revoke.name.clone(), Rights::default());
+            let index = change(session, &AccessChange::Grant { user, prefix, rights })?;
             let left = left(session, &revoke.name);
             let what = format!("no longer has a grant on this prefix{left}");
             done(session, &revoke.name, index, &what)
@@ -160,15 +158,6 @@ fn give(session: &mut Session, change: &AccessChange, token: &Token) -> Result<(
     outcome.map(drop)
 }
 
-fn grant(
-    session: &mut Session,
-    user: &str,
-    prefix: Vec<u8>,
-    rights: Rights,
-) -> Result<LogIndex, Failure> {
-    change(session, &AccessChange::Grant { user: user.to_owned(), prefix, rights })
-}
-
 /// The prefix of a new grant. An unset variable of a script must not grant access to all keys.
 fn granted(
     what: &str,
@@ -259,7 +248,7 @@ fn list(session: &mut Session) -> Result<(), Failure> {
         writeln!(std::io::stdout(), "{}", document.json())?;
         return Ok(());
     }
-    let mut rows = vec![["USER", "LOGS IN BY", "MAY"].map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     for user in &document.users {
         let ways = match (user.token, &user.certificate) {
             (true, None) => "token".to_owned(),
@@ -269,14 +258,13 @@ fn list(session: &mut Session) -> Result<(), Failure> {
         let may = may(user);
         rows.push(vec![user.name.clone(), ways, if may.is_empty() { "-".into() } else { may }]);
     }
-    table(&rows)?;
+    table(&["USER", "LOGS IN BY", "MAY"], rows)?;
     if document.roles.is_empty() {
         return Ok(());
     }
-    let mut rows = vec![["ROLE", "MAY"].map(str::to_owned).to_vec()];
-    rows.extend(document.roles.iter().map(|role| vec![role.name.clone(), role_may(role)]));
+    let rows = document.roles.iter().map(|role| vec![role.name.clone(), role_may(role)]);
     writeln!(std::io::stdout())?;
-    Ok(table(&rows)?)
+    Ok(table(&["ROLE", "MAY"], rows.collect())?)
 }
 
 /// The permissions of a role of the USERS document, for people.

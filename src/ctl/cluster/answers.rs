@@ -8,7 +8,7 @@ use crate::text::output::{Failure, error_document};
 use beachdb_client::ask_node;
 use beachdb_client::{Client, ClientError, ClientOptions};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -29,30 +29,33 @@ pub(crate) fn ask<T: Send>(
     endpoints: &[String],
     call: fn(&mut Client) -> Result<T, ClientError>,
 ) -> Vec<Answer<T>> {
-    let note = &session.region_note;
-    ask_with(&session.options(&[]), endpoints, |client| {
-        note.give(client);
-        call(client)
+    let (options, note) = (session.options(&[]), &session.region_note);
+    in_parallel(endpoints, |endpoint| {
+        let document = ask_one(options.clone(), endpoint, |client| {
+            note.give(client);
+            call(client)
+        });
+        Answer { endpoint: endpoint.clone(), node: None, document }
     })
 }
 
-/// The same with these options of the client.
-pub(super) fn ask_with<T: Send>(
-    options: &ClientOptions,
-    endpoints: &[String],
-    call: impl Fn(&mut Client) -> Result<T, ClientError> + Copy + Sync,
-) -> Vec<Answer<T>> {
-    let one = |endpoint: &String| {
-        let mut options = ClientOptions { endpoints: vec![endpoint.clone()], ..options.clone() };
-        let timeout = NODE_TIMEOUT.max(options.timeout / 5 * 2);
-        options.timeout = options.timeout.min(timeout);
-        options.connect_timeout = options.connect_timeout.min(timeout);
-        ask_node(options, call)
-    };
-    let answer = |e: &String| Answer { endpoint: e.clone(), node: None, document: one(e) };
-    // All at once: those that are down or hang take the time of one.
+/// Asks the node at `endpoint`, with these options of the client.
+pub(super) fn ask_one<T>(
+    mut options: ClientOptions,
+    endpoint: &str,
+    call: impl Fn(&mut Client) -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let timeout = NODE_TIMEOUT.max(options.timeout / 5 * 2);
+    options.endpoints = vec![endpoint.to_owned()];
+    options.timeout = options.timeout.min(timeout);
+    options.connect_timeout = options.connect_timeout.min(timeout);
+    ask_node(options, call)
+}
+
+/// Asks all at once, so that those that are down or hang take the time of one.
+pub(super) fn in_parallel<A: Sync, T: Send>(all: &[A], ask: impl Fn(&A) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
-        let asked: Vec<_> = endpoints.iter().map(|e| scope.spawn(move || answer(e))).collect();
+        let asked: Vec<_> = all.iter().map(|one| scope.spawn(|| ask(one))).collect();
         asked.into_iter().map(|one| one.join().expect("asking does not panic")).collect()
     })
 }
@@ -62,19 +65,21 @@ pub(crate) fn print_all<T: Serialize>(
     session: &Session,
     answers: &[Answer<T>],
     name: &str,
-    show: impl Fn(&str, &T) -> io::Result<()>,
+    mut show: impl FnMut(&str, &T) -> io::Result<()>,
 ) -> Result<(), Failure> {
     if session.out.json {
         return finish_json(answers, answers.len(), name);
     }
 
+    let mut printed = Ok(());
     for Answer { endpoint, document, .. } in answers {
         match document {
-            Ok(document) => show(endpoint, document)?,
+            Ok(document) => printed = printed.and(show(endpoint, document)),
             Err(e) => eprintln!("beachctl: {endpoint}: {e}"),
         }
     }
-    all_answered(answers)
+    all_answered(answers)?;
+    Ok(printed?)
 }
 
 /// Prints everything. Only the first `given` nodes must have replied.
@@ -83,26 +88,22 @@ pub(crate) fn finish_json(
     given: usize,
     name: &str,
 ) -> Result<(), Failure> {
-    let nodes: Vec<Value> = answers
-        .iter()
-        .map(|Answer { endpoint, node, document }| {
-            let mut answer = json!({"endpoint": endpoint});
-            if let Some(node) = node {
-                answer["node"] = (*node).into();
-            }
-            match document {
-                Ok(document) => answer[name] = json!(document),
-                Err(e) => answer["error"] = error_document(e),
-            }
-            answer
-        })
-        .collect();
-    let printed = writeln!(io::stdout(), "{}", json!({"nodes": nodes}));
-    for Answer { endpoint, document, .. } in answers {
-        if let Err(e) = document {
-            eprintln!("beachctl: {endpoint}: {e}");
+    let mut nodes = Vec::new();
+    for Answer { endpoint, node, document } in answers {
+        let mut answer = json!({"endpoint": endpoint});
+        if let Some(node) = node {
+            answer["node"] = (*node).into();
         }
+        match document {
+            Ok(document) => answer[name] = json!(document),
+            Err(e) => {
+                eprintln!("beachctl: {endpoint}: {e}");
+                answer["error"] = error_document(e);
+            }
+        }
+        nodes.push(answer);
     }
+    let printed = writeln!(io::stdout(), "{}", json!({"nodes": nodes}));
     all_answered(&answers[..given])?;
     Ok(printed?)
 }

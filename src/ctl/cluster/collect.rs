@@ -5,7 +5,7 @@
 
 pub use beachdb_doctor::survey::{Answer, Node, Survey, grouped, time};
 
-use super::answers::{self, ask, ask_with};
+use super::answers::{self, ask, ask_one};
 use super::session::Session;
 use crate::text::printable::fetch;
 use beachdb_client::clients_once;
@@ -128,18 +128,16 @@ pub fn ask_without_login(
     for node in &mut survey.nodes {
         if let Err(refusal) = &node.answer
             && has_refused(node)
-            && let Some(again) =
-                ask_with(&options, std::slice::from_ref(&node.endpoint), documents).pop()
-            && let Ok(answer) = again.document
+            && let Ok(answer) = ask_one(options.clone(), &node.endpoint, documents)
         {
             let answer = Answer { refusal: Some(refusal.clone()), ..answer };
-            *node = Node::new(again.endpoint, None, Ok(answer));
+            *node = Node::new(node.endpoint.clone(), None, Ok(answer));
         }
     }
 }
 
 #[cfg(test)]
-pub(crate) mod saved;
+pub(crate) mod testing;
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,7 @@ use crate::text::printable;
 use beachdb_base::access::AccessChange;
 use beachdb_base::region::RegionMap;
 use beachdb_base::{LogIndex, RegionId};
-use beachdb_client::{ClientError, Effect, ErrorCode};
+use beachdb_client::{Client, ClientError, Effect, ErrorCode};
 use beachdb_proto::documents::{Document, UsersStatus};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,9 +19,8 @@ pub(crate) const REPAIR: &str =
     "repeat the last change of each of these users. After a user add, delete the user first";
 
 /// The USERS document of the session's region.
-pub(crate) fn document(session: &mut Session) -> Result<Document<UsersStatus>, Failure> {
-    let text = session.client()?.users()?;
-    printable::parse(&text).map_err(|why| Failure::Failed(format!("the reply is {why}")))
+pub(crate) fn document(session: &mut Session) -> Result<Document<UsersStatus>, ClientError> {
+    printable::fetch(session.client()?, Client::users)
 }
 
 /// What one region says about logins.
@@ -46,15 +45,13 @@ impl Logins {
                 Ok(Self { required: all.required, required_here: all.required_here, users })
             }
             // A refusal shows that authentication is required.
-            Err(Failure::Client(e))
-                if matches!(
-                    e.code(),
-                    Some(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
-                ) =>
+            Err(e)
+                if let Some(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) =
+                    e.code() =>
             {
                 Ok(Self { required: true, required_here: true, users: None })
             }
-            Err(e) => Err(e),
+            Err(e) => Err(e.into()),
         }
     }
 }

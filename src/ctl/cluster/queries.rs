@@ -3,11 +3,13 @@
 use super::regions;
 use super::session::Session;
 use crate::text::output::Failure;
+use crate::text::printable::invalid_reply;
 use beachdb_base::SequenceNumber;
 use beachdb_base::query::Query;
 use beachdb_base::timeline::{Moment, TimelineView};
-use beachdb_client::{Client, ClientError, Effect, ErrorCode};
+use beachdb_client::{Client, ClientError, ErrorCode};
 use beachdb_proto::{Request, Response};
+use bytes::Bytes;
 
 /// Sends a query, and decodes its answer.
 pub(crate) fn send<T>(
@@ -15,24 +17,26 @@ pub(crate) fn send<T>(
     query: &Query,
     decode: fn(&[u8]) -> Option<T>,
 ) -> Result<T, ClientError> {
-    let answer =
-        match client.call(&Request::Get { key: &query.key(), snapshot: SequenceNumber::ZERO }) {
-            Ok(Response::Value { value, .. }) => decode(&value),
-            Ok(_) => None,
-            Err(ClientError::Refused { endpoint, mut reply })
-                if reply.code == ErrorCode::ReservedKey =>
-            {
-                reply.message =
-                    "this node's version does not support this command; upgrade the node".into();
-                return Err(ClientError::Refused { endpoint, reply });
-            }
-            Err(error) => return Err(error),
-        };
-    answer.ok_or_else(|| ClientError::Protocol {
-        endpoint: client.endpoint().to_owned(),
-        cause: "the reply to a query is not valid".into(),
-        effect: Effect::None,
-    })
+    match get(client, &query.key()) {
+        Ok(value) => decode(&value)
+            .ok_or_else(|| invalid_reply(client, "the reply to a query is not valid".into())),
+        Err(ClientError::Refused { endpoint, mut reply })
+            if reply.code == ErrorCode::ReservedKey =>
+        {
+            reply.message =
+                "this node's version does not support this command; upgrade the node".into();
+            Err(ClientError::Refused { endpoint, reply })
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The value of a reserved key.
+pub(crate) fn get(client: &mut Client, key: &[u8]) -> Result<Bytes, ClientError> {
+    match client.call(&Request::Get { key, snapshot: SequenceNumber::ZERO })? {
+        Response::Value { value, .. } => Ok(value),
+        other => Err(invalid_reply(client, format!("unexpected reply to GET: {other:?}"))),
+    }
 }
 
 /// The [view](Query::Timeline) of `seq`. It is empty if the node is too old to have a timeline.

@@ -1,5 +1,6 @@
 //! [`RegionState`]: one region among several, with the documents of its members.
 
+use super::answers::in_parallel;
 use super::collect::Survey;
 use super::session::Session;
 use beachdb_base::region::{Region, RegionMap};
@@ -18,16 +19,9 @@ impl RegionState {
         map: &RegionMap,
         take: fn(&Session) -> Survey,
     ) -> Vec<Self> {
-        std::thread::scope(|scope| {
-            let asking = map.by_key().into_iter().map(|region| {
-                let there = session.in_region(region);
-                scope.spawn(move || Self { region: region.clone(), survey: take(&there) })
-            });
-            let asking: Vec<_> = asking.collect();
-            asking
-                .into_iter()
-                .map(|thread| thread.join().expect("a survey does not panic"))
-                .collect()
+        in_parallel(&map.by_key(), |&region| Self {
+            region: region.clone(),
+            survey: take(&session.in_region(region)),
         })
     }
 

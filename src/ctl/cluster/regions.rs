@@ -11,13 +11,16 @@ use beachdb_proto::documents::Status;
 /// Before a command: changes to the region of `--region`, or back to that of the endpoints.
 pub(crate) fn enter(session: &mut Session) -> Result<(), Failure> {
     if let Some(chosen) = session.global.region
-        && !session.is_in_region()
+        && !session.is_in_region
     {
         let region = find(session, RegionId(chosen))?;
         let endpoints = ports_for(session, &region)?;
         *session = session.at(region.id, endpoints);
     }
-    Ok(session.return_home()?)
+    if let Some(regions) = &mut session.connected {
+        regions.client(regions.home())?;
+    }
+    Ok(())
 }
 
 /// A node that waits to be added to region 1 knows of no split. Continues at another endpoint if

@@ -21,14 +21,15 @@ pub struct Session {
     pub global: Global,
     /// Where results go.
     pub out: Output,
-    regions: Option<Regions>,
+    /// The router, if it is connected.
+    pub(crate) connected: Option<Regions>,
     /// The cluster of all commands. It outlasts the router.
     home: Home,
     /// When the router has last received a map for certain.
     mapped_at: Nanos,
     clock: OsClock,
     /// `global.endpoints` are those of `--region` by now.
-    is_in_region: bool,
+    pub(super) is_in_region: bool,
     pub(super) region_note: RegionNote,
     tls: Option<ClientTls>,
     login: Option<Login>,
@@ -46,7 +47,7 @@ impl Session {
         Ok(Self {
             global,
             out,
-            regions: None,
+            connected: None,
             home: Home::default(),
             mapped_at: Nanos::ZERO,
             clock: OsClock::new(),
@@ -97,12 +98,12 @@ impl Session {
     /// session costs a commit, and a shell loop of short ones would drive the sessions of others
     /// out of the cluster's memory.
     pub fn regions(&mut self) -> Result<&mut Regions, ClientError> {
-        if self.regions.is_none() {
-            self.regions =
+        if self.connected.is_none() {
+            self.connected =
                 Some(Regions::in_cluster(self.options(&self.global.endpoints), &self.home)?);
             self.mapped_at = self.clock.now();
         }
-        let regions = self.regions.as_mut().expect("made above");
+        let regions = self.connected.as_mut().expect("made above");
         if self.region_note.0.load(Ordering::Relaxed) {
             self.region_note.give(regions.last_client());
         }
@@ -121,7 +122,7 @@ impl Session {
     /// than a split.
     pub(crate) fn mapped_regions(&mut self) -> Result<&mut Regions, ClientError> {
         let now = self.clock.now();
-        if let Some(regions) = &mut self.regions
+        if let Some(regions) = &mut self.connected
             && now.since(self.mapped_at) > MAP_AGE_NS
         {
             regions.reconnect();
@@ -154,7 +155,7 @@ impl Session {
         Self {
             global: self.global.clone(),
             out: self.out,
-            regions: None,
+            connected: None,
             home: self.home.clone(),
             mapped_at: Nanos::ZERO,
             clock: OsClock::new(),
@@ -165,27 +166,9 @@ impl Session {
         }
     }
 
-    /// Whether the endpoints are already those of `--region`.
-    pub(super) const fn is_in_region(&self) -> bool {
-        self.is_in_region
-    }
-
-    /// Returns to the region of the endpoints, if the router is connected.
-    pub(super) fn return_home(&mut self) -> Result<(), ClientError> {
-        if let Some(regions) = &mut self.regions {
-            regions.client(regions.home())?;
-        }
-        Ok(())
-    }
-
-    /// The router, if it is connected.
-    pub(crate) const fn connected(&self) -> Option<&Regions> {
-        self.regions.as_ref()
-    }
-
     /// Closes the connections. The next request connects to the first endpoint that replies.
     pub(crate) fn disconnect(&mut self) {
-        self.regions = None;
+        self.connected = None;
     }
 }
 

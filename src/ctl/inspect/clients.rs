@@ -73,12 +73,11 @@ fn show(endpoint: &str, clients: &documents::Clients, limit: usize) -> io::Resul
 
 /// Prints a table and an empty line, unless there are no rows.
 fn section(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> io::Result<()> {
-    let titles = titles.iter().map(|title| (*title).to_owned()).collect();
-    let rows: Vec<Vec<String>> = std::iter::once(titles).chain(rows).collect();
-    if rows.len() == 1 {
+    let rows = Vec::from_iter(rows);
+    if rows.is_empty() {
         return Ok(());
     }
-    table(&rows)?;
+    table(titles, rows)?;
     writeln!(io::stdout())
 }
 

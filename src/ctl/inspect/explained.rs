@@ -62,9 +62,8 @@ pub fn explain(session: &mut Session) {
 }
 
 fn breakdown(session: &mut Session) -> Result<String, String> {
-    let text = session.client().and_then(Client::explanation).map_err(|e| e.to_string())?;
-    let document: Document<Explanation> =
-        printable::parse(&text).map_err(|why| format!("the answer to TRACE is {why}"))?;
+    let document = session.client().and_then(|it| printable::fetch(it, Client::explanation));
+    let document: Document<Explanation> = document.map_err(|e| e.to_string())?;
     match &document.request {
         None => Err("another node answered it, or the node no longer has a record of it".into()),
         Some(_) if session.out.json => Ok(document.json().to_string()),
@@ -91,7 +90,7 @@ fn show(endpoint: &str, log: &SlowLog) -> io::Result<()> {
         return Ok(());
     }
     let titles = ["AGO", "CLIENT", "REQUEST", "SIZE", "STATUS", "ENTRY", "WAITED FOR"];
-    let mut rows = vec![titles.map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     for request in requests {
         rows.push(vec![
             time(request.ended_ms_ago.saturating_mul(1_000_000)),
@@ -106,7 +105,7 @@ fn show(endpoint: &str, log: &SlowLog) -> io::Result<()> {
             },
         ]);
     }
-    table(&rows)
+    table(&titles, rows)
 }
 
 #[cfg(test)]

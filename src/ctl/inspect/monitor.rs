@@ -35,9 +35,7 @@ pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
     let client = session.client()?;
     let mut left = args.count.unwrap_or(u64::MAX);
     loop {
-        let text = client.monitor(&filter)?;
-        let document: Document<documents::Monitor> = printable::parse(&text)
-            .map_err(|why| Failure::Failed(format!("its answer is {why}")))?;
+        let document = printable::fetch::<documents::Monitor>(client, |it| it.monitor(&filter))?;
         let mut out = io::stdout().lock();
         for request in &document.requests {
             if left == 0 {

@@ -5,7 +5,7 @@
 //! node is an endpoint.
 
 use super::tree::{contents, picture};
-use crate::cluster::answers::{Answer, all_answered, ask, finish_json};
+use crate::cluster::answers::{Answer, all_answered, ask, finish_json, print_all};
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, table};
 use crate::text::printable::fetch;
@@ -36,24 +36,21 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
     if session.out.json {
         return finish_json(&answers, given, "status");
     }
-    let mut rows = vec![
-        [
-            "ENDPOINT",
-            "NODE",
-            "ROLE",
-            "TERM",
-            "LEADER",
-            "COMMIT",
-            "APPLIED",
-            "LAG",
-            "READY",
-            "DISK FREE",
-            "VERSION",
-            "CLUSTER",
-        ]
-        .map(str::to_owned)
-        .to_vec(),
+    let titles = [
+        "ENDPOINT",
+        "NODE",
+        "ROLE",
+        "TERM",
+        "LEADER",
+        "COMMIT",
+        "APPLIED",
+        "LAG",
+        "READY",
+        "DISK FREE",
+        "VERSION",
+        "CLUSTER",
     ];
+    let mut rows = Vec::new();
     let mut notes = Vec::new();
     let has_leader = answers.iter().flat_map(|answer| &answer.document).any(|it| it.is_leader());
     for Answer { endpoint, node, document } in &answers {
@@ -84,7 +81,7 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
             }
             Err(e) => {
                 let mut row = vec![endpoint.clone(), or_dash(*node), "unreachable".to_owned()];
-                row.resize(rows[0].len(), "-".to_owned());
+                row.resize(titles.len(), "-".to_owned());
                 rows.push(row);
                 notes.push(format!("{endpoint}: {e}"));
             }
@@ -94,7 +91,7 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
         answers.iter().find_map(|answer| new_cluster::notice(answer.document.as_ref().ok()?)),
     );
     let answered = answers.iter().any(|answer| answer.document.is_ok());
-    let printed = if answered { table(&rows) } else { Ok(()) };
+    let printed = if answered { table(&titles, rows) } else { Ok(()) };
     for note in notes {
         eprintln!("beachctl: {note}");
     }
@@ -181,22 +178,9 @@ fn cluster(status: &Status) -> String {
 pub fn stats(session: &mut Session) -> Result<(), Failure> {
     let answers =
         ask(session, &session.global.endpoints, |client| fetch::<Stats>(client, Client::stats));
-    if session.out.json {
-        return finish_json(&answers, answers.len(), "stats");
-    }
-    let mut out = io::stdout().lock();
-    let mut first = true;
-    let mut printed = Ok(());
-    for Answer { endpoint, document, .. } in &answers {
-        match document {
-            Ok(document) => {
-                let again = if first { "" } else { "\n" };
-                printed = printed.and(write!(out, "{again}# {endpoint}\n{}", picture(document)));
-                first = false;
-            }
-            Err(e) => eprintln!("beachctl: {endpoint}: {e}"),
-        }
-    }
-    all_answered(&answers)?;
-    Ok(printed?)
+    let mut gap = "";
+    print_all(session, &answers, "stats", |endpoint, stats| {
+        let gap = std::mem::replace(&mut gap, "\n");
+        write!(io::stdout(), "{gap}# {endpoint}\n{}", picture(stats))
+    })
 }

@@ -265,7 +265,7 @@ fn document(survey: &Survey) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::collect::saved::{on, on_all, three_nodes};
+    use crate::cluster::collect::testing::{on, on_all, three_nodes};
 
     /// Three real nodes, with long figures.
     fn busy() -> Survey {

@@ -6,10 +6,11 @@ use crate::cli::args::{Trace, TraceExport};
 use crate::cluster::session::Session;
 use crate::text::exit::Exit;
 use crate::text::output::Failure;
+use crate::text::printable::invalid_reply;
 use beachdb_base::breakdown::time;
 use beachdb_base::dump::{self, Dump};
 use beachdb_base::recorder::TraceEvent;
-use beachdb_client::{ClientError, Effect};
+use beachdb_client::{Bytes, Client, ClientError};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -39,9 +40,7 @@ fn read(file: &Path) -> Result<Dump, Failure> {
 }
 
 fn dump_to(session: &mut Session, file: Option<&Path>) -> Result<(), Failure> {
-    let bytes = session.client()?.trace_events()?;
-    let found = dump::decode(&bytes)
-        .map_err(|e| Failure::NotServed(format!("invalid reply to TRACE: {e}")))?;
+    let (bytes, found) = ask(session.client()?)?;
     let Some(file) = file else { return show(session.out.json, &found) };
     fs::write(file, &bytes).map_err(|e| Failure::cannot("write", file, e))?;
     let node = found.header.node.0;
@@ -102,8 +101,8 @@ fn export_to(session: &Session, export: &TraceExport) -> Result<(), Failure> {
     }
     // A node that is down is often the reason to ask the others.
     for endpoint in session.global.endpoints.iter().filter(|_| export.files.is_empty()) {
-        match ask(session, endpoint) {
-            Ok(dump) => dumps.push(dump),
+        match session.connect(endpoint).and_then(|mut client| ask(&mut client)) {
+            Ok((_, dump)) => dumps.push(dump),
             Err(error) => {
                 eprintln!("beachctl: the timeline lacks {endpoint}: {error}");
                 let exit = Exit::of(&error);
@@ -124,11 +123,11 @@ fn export_to(session: &Session, export: &TraceExport) -> Result<(), Failure> {
     if missing.is_some() { Err(Failure::Silent) } else { Ok(()) }
 }
 
-fn ask(session: &Session, endpoint: &str) -> Result<Dump, ClientError> {
-    let bytes = session.connect(endpoint)?.trace_events()?;
-    dump::decode(&bytes).map_err(|e| ClientError::Protocol {
-        endpoint: endpoint.to_owned(),
-        cause: format!("invalid reply to TRACE: {e}"),
-        effect: Effect::None,
-    })
+/// A node's dump, as it was sent and decoded.
+fn ask(client: &mut Client) -> Result<(Bytes, Dump), ClientError> {
+    let bytes = client.trace_events()?;
+    match dump::decode(&bytes) {
+        Ok(dump) => Ok((bytes, dump)),
+        Err(e) => Err(invalid_reply(client, format!("invalid reply to TRACE: {e}"))),
+    }
 }

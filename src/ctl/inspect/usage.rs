@@ -17,7 +17,7 @@ use beachdb_base::region::KeyRange;
 use beachdb_base::usage::{UsageCursor, UsagePage};
 use beachdb_client::{Client, ClientError};
 use beachdb_proto::documents::Status;
-use beachdb_terminal::text::size;
+use beachdb_terminal::text::{columns, size};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -125,7 +125,8 @@ impl Report {
             ("garbage", usage.garbage_bytes, "beachctl compact --all-nodes removes it now"),
             ("log", self.log_bytes, "recent writes to all keys"),
         ];
-        table(&totals.map(|(kind, bytes, what)| vec![kind.into(), size(bytes), what.into()]))?;
+        let totals = totals.map(|(kind, bytes, what)| vec![kind.into(), size(bytes), what.into()]);
+        write!(io::stdout(), "{}", columns(&totals, usize::MAX))?;
 
         let lists = [
             ("LARGEST PREFIXES", &self.summary.prefixes),
@@ -166,6 +167,5 @@ fn print_list(head: &[&str], rows: impl ExactSizeIterator<Item = Vec<String>>) -
         return Ok(());
     }
     writeln!(io::stdout())?;
-    let head = head.iter().map(|title| title.to_string()).collect();
-    table(&Vec::from_iter(std::iter::once(head).chain(rows)))
+    table(head, rows.collect())
 }

@@ -161,12 +161,12 @@ fn not_found(session: &Session, id: LeaseId) -> Failure {
 
 /// The region of the last request, if the cluster has several.
 fn region_of(session: &Session) -> Option<RegionId> {
-    session.connected().filter(|regions| regions.is_split()).map(Regions::current)
+    session.connected.as_ref().filter(|regions| regions.is_split()).map(Regions::current)
 }
 
 /// A negative answer of the connected node, as an error with a code for `--json`.
 fn refused(session: &Session, reply: ErrorReply) -> ClientError {
-    let endpoint = session.connected().map_or("", Regions::endpoint).to_owned();
+    let endpoint = session.connected.as_ref().map_or("", Regions::endpoint).to_owned();
     ClientError::Refused { endpoint, reply }
 }
 

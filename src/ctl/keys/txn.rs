@@ -68,7 +68,8 @@ fn read(args: &Args) -> Result<Txn, Failure> {
             pieces.extend(words);
         }
     }
-    let txn = parse(pieces).map_err(|e| refused(lines.at_column(e.line, &e)))?;
+    let txn =
+        parse(pieces).map_err(|e| refused(format!("{} line {}, {e}", lines.name(), e.line)))?;
     if txn == Txn::default() {
         let why = "contains no statement; see beachctl txn --help";
         return Err(Failure::Failed(format!("{} {why}", args.file.display())));

@@ -89,9 +89,6 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Checkpoint(checkpoint) => upkeep::checkpoint(session, checkpoint),
         Command::Verify(verify) => upkeep::verify(session, verify),
         Command::DeleteRange(range) => data::delete_range(session, range),
-        Command::Compact(compact) if compact.all_nodes => {
-            compaction::on_all_nodes(session, compact)
-        }
         Command::Compact(compact) => compaction::compact(session, compact),
         Command::User(user) => users::run(session, user),
         Command::Usage(args) => usage::run(session, args),

@@ -60,20 +60,6 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// How the command ends; `None`: well.
-    #[must_use]
-    pub const fn exit(&self) -> Option<Exit> {
-        Some(match self {
-            Self::OutputClosed => return None,
-            Self::Silent | Self::Failed(_) | Self::Input(_) | Self::Status(_) => Exit::Refused,
-            Self::Usage(_) => Exit::Usage,
-            Self::NotServed(_) => Exit::NotServed,
-            Self::Applied(_) | Self::Partial(_) | Self::LockLost(_) => Exit::Unknown,
-            Self::Client(e) | Self::Noted(e, _) => Exit::of(e),
-            Self::Printed(exit) => *exit,
-        })
-    }
-
     /// An operation on a local file has failed.
     pub(crate) fn cannot(verb: &str, file: &Path, why: impl fmt::Display) -> Self {
         Self::Failed(format!("cannot {verb} {}: {why}", file.display()))
@@ -90,64 +76,39 @@ impl Failure {
 
     /// Says what happened; returns the exit code.
     pub fn report(&self, out: Output) -> ExitCode {
-        if let Self::Status(code) = self {
-            return ExitCode::from(*code);
+        let (exit, document) = self.outcome();
+        if let Some(document) = document {
+            eprintln!("beachctl: {self}");
+            if out.json {
+                // If stdout is closed, there is no other place for the document.
+                drop(writeln!(io::stdout(), "{}", Line(&json!({"error": document}))));
+            }
         }
-        let Some(exit) = self.exit() else { return ExitCode::SUCCESS };
-        let Some(message) = self.message() else { return exit.into() };
-        eprintln!("beachctl: {message}");
-        if out.json {
-            let document = json!({"error": self.document()});
-            // If stdout is closed, there is no other place for the document.
-            drop(writeln!(io::stdout(), "{}", Line(&document)));
-        }
-        exit.into()
+        exit
     }
 
-    /// For people; `None`: it was printed already.
-    fn message(&self) -> Option<String> {
-        Some(match self {
-            Self::OutputClosed | Self::Silent | Self::Printed(_) | Self::Status(_) => return None,
-            Self::Usage(message)
-            | Self::Failed(message)
-            | Self::Input(message)
-            | Self::NotServed(message)
-            | Self::Partial(message)
-            | Self::LockLost(message) => message.clone(),
-            Self::Applied(e) => format!("cannot write the output: {e}; the write is applied"),
-            Self::Noted(e, note) => format!("{e}; {note}"),
-            Self::Client(e @ ClientError::NotSent { cause }) => {
-                format!("{e}\nbeachctl: {}", what_helps(cause))
-            }
-            Self::Client(e) if !e.retry_after().is_zero() => {
-                format!("{e}; try again in {} ms", e.retry_after().as_millis())
-            }
-            Self::Client(e) => readable::for_stderr(e.to_string()),
-        })
-    }
-
-    /// The failure as JSON: code, effect, message.
-    #[must_use]
-    pub fn document(&self) -> Value {
-        let (code, effect) = match self {
-            Self::Client(e) => return error_document(e),
+    /// The exit code, and the failure as JSON unless it needs no message.
+    fn outcome(&self) -> (ExitCode, Option<Value>) {
+        let (exit, code, effect) = match self {
+            Self::OutputClosed => return (ExitCode::SUCCESS, None),
+            Self::Status(code) => return (ExitCode::from(*code), None),
+            Self::Silent => return (Exit::Refused.into(), None),
+            Self::Printed(exit) => return ((*exit).into(), None),
+            Self::Client(e) => return (Exit::of(e).into(), Some(error_document(e))),
             Self::Noted(e, _) => {
                 let mut document = error_document(e);
-                document["message"] = self.message().into();
-                return document;
+                document["message"] = self.to_string().into();
+                return (Exit::of(e).into(), Some(document));
             }
-            Self::Silent | Self::Printed(_) | Self::Status(_) | Self::OutputClosed => {
-                return Value::Null;
-            }
-            Self::Usage(_) => ("USAGE", "none"),
-            Self::Failed(_) => ("FAILED", "none"),
-            Self::Input(_) => ("INPUT", "none"),
-            Self::NotServed(_) => ("NOT_SERVED", "none"),
-            Self::Applied(_) => ("FAILED", "applied"),
-            Self::Partial(_) => ("PARTIAL", "unknown"),
-            Self::LockLost(_) => ("LOCK_LOST", "unknown"),
+            Self::Usage(_) => (Exit::Usage, "USAGE", "none"),
+            Self::Failed(_) => (Exit::Refused, "FAILED", "none"),
+            Self::Input(_) => (Exit::Refused, "INPUT", "none"),
+            Self::NotServed(_) => (Exit::NotServed, "NOT_SERVED", "none"),
+            Self::Applied(_) => (Exit::Unknown, "FAILED", "applied"),
+            Self::Partial(_) => (Exit::Unknown, "PARTIAL", "unknown"),
+            Self::LockLost(_) => (Exit::Unknown, "LOCK_LOST", "unknown"),
         };
-        json!({"code": code, "effect": effect, "message": self.message()})
+        (exit.into(), Some(json!({"code": code, "effect": effect, "message": self.to_string()})))
     }
 }
 
@@ -188,7 +149,24 @@ pub fn error_document(e: &ClientError) -> Value {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message().unwrap_or_default())
+        match self {
+            Self::OutputClosed | Self::Silent | Self::Printed(_) | Self::Status(_) => Ok(()),
+            Self::Usage(message)
+            | Self::Failed(message)
+            | Self::Input(message)
+            | Self::NotServed(message)
+            | Self::Partial(message)
+            | Self::LockLost(message) => f.write_str(message),
+            Self::Applied(e) => write!(f, "cannot write the output: {e}; the write is applied"),
+            Self::Noted(e, note) => write!(f, "{e}; {note}"),
+            Self::Client(e @ ClientError::NotSent { cause }) => {
+                write!(f, "{e}\nbeachctl: {}", what_helps(cause))
+            }
+            Self::Client(e) if !e.retry_after().is_zero() => {
+                write!(f, "{e}; try again in {} ms", e.retry_after().as_millis())
+            }
+            Self::Client(e) => f.write_str(&readable::for_stderr(e.to_string())),
+        }
     }
 }
 
@@ -223,9 +201,10 @@ pub(crate) fn make_stdout_private() -> Result<(), Failure> {
     })
 }
 
-/// Prints rows with their columns aligned.
-pub(crate) fn table(rows: &[Vec<String>]) -> io::Result<()> {
-    write!(io::stdout().lock(), "{}", columns(rows, usize::MAX))
+/// Prints rows under their titles, with the columns aligned.
+pub(crate) fn table(titles: &[&str], mut rows: Vec<Vec<String>>) -> io::Result<()> {
+    rows.insert(0, titles.iter().map(|title| (*title).to_owned()).collect());
+    write!(io::stdout().lock(), "{}", columns(&rows, usize::MAX))
 }
 
 #[cfg(test)]

@@ -20,13 +20,14 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<Document<T>, String> {
 /// Requests a document with a method such as [`Client::status`], and parses it.
 pub fn fetch<T: DeserializeOwned>(
     client: &mut Client,
-    request: fn(&mut Client) -> Result<String, ClientError>,
+    request: impl FnOnce(&mut Client) -> Result<String, ClientError>,
 ) -> Result<Document<T>, ClientError> {
-    parse(&request(client)?).map_err(|why| ClientError::Protocol {
-        endpoint: client.endpoint().to_owned(),
-        cause: format!("its document is {why}"),
-        effect: Effect::None,
-    })
+    parse(&request(client)?).map_err(|why| invalid_reply(client, format!("its document is {why}")))
+}
+
+/// The error for a read whose reply cannot be understood.
+pub fn invalid_reply(client: &Client, cause: String) -> ClientError {
+    ClientError::Protocol { endpoint: client.endpoint().to_owned(), cause, effect: Effect::None }
 }
 
 /// Escapes the names and strings of a document.

@@ -205,11 +205,6 @@ impl TextLines {
         format!("{} line {line}: {why}", self.name)
     }
 
-    /// What is wrong with an earlier line, from a column on.
-    pub fn at_column(&self, line: usize, why: &impl std::fmt::Display) -> String {
-        format!("{} line {line}, {why}", self.name)
-    }
-
     /// Whether the last line read has no end, so that it may be a part of one.
     pub fn is_cut(&self) -> bool {
         self.number > 0 && self.last == LineEnd::None

@@ -14,8 +14,9 @@
 
 use super::after::AfterCommand;
 use super::notes::Complaints;
-use super::{Pace, explain, get};
+use super::{Pace, explain};
 use crate::cli::args::Backup;
+use crate::cluster::queries::get;
 use crate::cluster::session::Session;
 use crate::process::signals::Signals;
 use crate::text::exit::Exit;

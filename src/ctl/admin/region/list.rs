@@ -33,11 +33,7 @@ pub(super) fn measure(session: &mut Session) -> Result<Vec<RegionState>, Failure
 
 pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
     let states = measure(session)?;
-    let mut rows = vec![
-        ["REGION", "FROM", "TO", "LEADER", "MEMBERS", "SIZE", "WRITES/S"]
-            .map(str::to_owned)
-            .to_vec(),
-    ];
+    let mut rows = Vec::new();
     let mut problems = Vec::new();
     for state in &states {
         let region = &state.region;
@@ -78,7 +74,7 @@ pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
         ]);
     }
     if !session.out.json {
-        table(&rows)?;
+        table(&["REGION", "FROM", "TO", "LEADER", "MEMBERS", "SIZE", "WRITES/S"], rows)?;
     }
     problems.iter().for_each(|problem| eprintln!("beachctl: {problem}"));
     if problems.is_empty() { Ok(()) } else { Err(Failure::Silent) }

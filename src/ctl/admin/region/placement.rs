@@ -10,7 +10,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
-use crate::admin::membership::{change, make_voter, members};
+use crate::admin::membership::{change, make_voter, members, status_at};
 use crate::cli::args::Replace;
 use crate::cli::options::Wait;
 use crate::cli::region_args::{Add, Move};
@@ -19,9 +19,8 @@ use crate::cluster::region_state::RegionState;
 use crate::cluster::regions::{announce, discover, find, finish, is_for_all, known_at};
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
-use crate::text::printable;
 use beachdb_base::{LogIndex, NodeId, RegionId};
-use beachdb_client::{AdminRequest, Client, RegionRequest};
+use beachdb_client::{AdminRequest, RegionRequest};
 use beachdb_proto::documents::{Document, MemberStatus, MembersStatus, Status};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -79,11 +78,6 @@ impl Anchor {
             }
         }
     }
-}
-
-pub(super) fn status_at(session: &Session, address: &str) -> Result<Document<Status>, Failure> {
-    let text = beachdb_client::ask_node(session.options(&[address.to_owned()]), Client::status)?;
-    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATUS is {why}")))
 }
 
 pub(super) fn collect_states(session: &mut Session) -> Result<Vec<RegionState>, Failure> {
@@ -200,10 +194,8 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
         ),
     }
     let text = format!("OK region {id} is on node {to}, and no longer on node {from}");
-    session
-        .out
-        .line(&text, &json!({"region": id, "from": from, "to": to}))
-        .map_err(Failure::after_write)?;
+    let document = json!({"region": id, "from": from, "to": to});
+    session.out.line(&text, &document).map_err(Failure::after_write)?;
     finish(&failed, "run the command again to finish the move")
 }
 
@@ -252,14 +244,10 @@ pub(super) fn drop_replica(
 pub(super) fn repair(session: &mut Session, wait: Wait) -> Result<(), Failure> {
     introduce_endpoints(session)?;
     let states = collect_states(session)?;
-    let (replicas, mut failed) = rebuild(session, &states, None, wait);
-    let all: Vec<RegionId> = states.iter().map(|state| state.region.id).collect();
-    failed.extend(announce(session, &all)?);
-    let text = format!("OK replicas rebuilt: {replicas}; regions: {}", all.len());
-    session
-        .out
-        .line(&text, &json!({"replicas": replicas, "regions": all.len()}))
-        .map_err(Failure::after_write)?;
+    let (replicas, failed) = rebuild(session, &states, None, wait)?;
+    let text = format!("OK replicas rebuilt: {replicas}; regions: {}", states.len());
+    let document = json!({"replicas": replicas, "regions": states.len()});
+    session.out.line(&text, &document).map_err(Failure::after_write)?;
     finish(&failed, "run the command again when the cause is gone")
 }
 
@@ -297,22 +285,19 @@ pub(crate) fn replace_in_others(
         return Ok(());
     }
     let states = collect_states(session)?;
-    let (_, mut failed) = rebuild(session, &states, Some(node), wait);
-    failed.extend(announce(
-        session,
-        &states.iter().map(|state| state.region.id).collect::<Vec<_>>(),
-    )?);
+    let (_, failed) = rebuild(session, &states, Some(node), wait)?;
     finish(&failed, "run beachctl region repair when the cause is gone")
 }
 
-/// Replaces the members whose replicas are missing. Returns their number, and what has failed.
-/// With `only`, it handles that node alone, and also finishes its interrupted replacements.
+/// Replaces the members whose replicas are missing, and announces all regions. Returns the number
+/// of new replicas, and what has failed. With `only`, it handles that node alone, and also finishes
+/// its interrupted replacements.
 fn rebuild(
-    session: &Session,
+    session: &mut Session,
     states: &[RegionState],
     only: Option<NodeId>,
     wait: Wait,
-) -> (usize, Vec<String>) {
+) -> Result<(usize, Vec<String>), Failure> {
     let mut rebuilt = 0;
     let mut failed = Vec::new();
     for state in states {
@@ -360,7 +345,10 @@ fn rebuild(
             }
         }
     }
-    (rebuilt, failed)
+
+    let all: Vec<RegionId> = states.iter().map(|state| state.region.id).collect();
+    failed.extend(announce(session, &all)?);
+    Ok((rebuilt, failed))
 }
 
 /// Replaces a member that is known to have lost its replica. The leader may need a moment to miss

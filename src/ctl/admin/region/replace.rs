@@ -15,9 +15,8 @@
 
 use super::placement::{
     Anchor, PAUSE, REPLICA_TIMEOUT, collect_states, drop_replica, members_of_leader, replace_lost,
-    status_at,
 };
-use crate::admin::membership::{change, make_voter};
+use crate::admin::membership::{change, make_voter, status_at};
 use crate::cli::args::Replace;
 use crate::cluster::region_state::RegionState;
 use crate::cluster::regions::{is_for_all, skip_new_nodes};

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::cluster::collect::Node;
-use crate::cluster::collect::saved::{on, on_all, three_nodes};
+use crate::cluster::collect::testing::{on, on_all, three_nodes};
 
 /// Three healthy nodes on three machines; node 1 leads.
 fn healthy() -> Survey {
