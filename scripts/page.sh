@@ -6,18 +6,20 @@
 #   bash scripts/page.sh screenshots DIR     only writes pictures of the page
 #
 # It needs a release build of the workspace, Node.js 26 or newer with npm, and Chromium. It installs
-# its npm packages in tests/page. Variables: BIN (target/release), CHROMIUM (chromium).
+# its npm packages in tests/page. Variables: CARGO_TARGET_DIR (target), BIN (its release
+# directory), CHROMIUM (chromium).
 set -euo pipefail
 . "$(dirname "$0")/lib/script.sh"
-cd "$ROOT"
 help_if_asked "$@"
-export BIN=${BIN:-target/release}
+target=$(target_dir)
+cd "$ROOT"
+export BIN=${BIN:-$target/release} BOOK_DIR=$target/book
 need node npm "${CHROMIUM:-chromium}"
 tools=tests/page/node_modules
 [ "$tools/.package-lock.json" -nt tests/page/package-lock.json ] || npm ci --prefix tests/page --no-audit --no-fund --ignore-scripts
 
 if [ "${1:-}" = book ]; then
-  [ -d target/book ] || cannot_run "target/book is missing, so run scripts/book.sh first"
+  [ -d "$BOOK_DIR" ] || cannot_run "$BOOK_DIR is missing, so run scripts/book.sh first"
   "$tools/.bin/tsc" --project tests/page/tsconfig.book.json
   "$tools/.bin/eslint" --config tests/page/eslint.config.js scripts/book tests/page/book.test.js
   exec node --test tests/page/book.test.js

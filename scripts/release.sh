@@ -34,8 +34,8 @@ out=target/staging/dist
 tree=target/staging/${ARCHIVE%.tar.gz}
 
 # The book is the same for each architecture, so this machine's simulator records its lessons. BIN
-# could name a stale simulator, and a new date would recompile the C code.
-env -u BIN -u SOURCE_DATE_EPOCH bash scripts/book.sh
+# could name a stale simulator, and a new date would recompile the C code. tree.sh reads target/book.
+env -u BIN -u CARGO_TARGET_DIR -u SOURCE_DATE_EPOCH bash scripts/book.sh
 # Only beachd uses the profile. It would make the other programs slow in the code that the server does not run.
 bash scripts/release/programs.sh "$tree/bin" beachctl beach-loadgen manifest_dump sst_dump wal_dump
 [ -n "$given_profile" ] || is_cross_build || bash scripts/release/profile.sh "$tree/bin" "$out/$PROFILE"

@@ -1,4 +1,4 @@
-"""Builds target/book. The only argument is the path of beach-sim."""
+"""Builds the book. The arguments are the path of beach-sim, and the directory to write."""
 
 import os
 import shutil
@@ -40,14 +40,13 @@ def build(root: Path, simulator: str, work: Path) -> Path:
 
 def main() -> None:
     root = Path.cwd()
-    out = root / "target/book"
-    out.parent.mkdir(exist_ok=True)
+    simulator, out = sys.argv[1], Path(sys.argv[2])
 
     # A failed build leaves no book, so that nothing tests or publishes a stale one.
     shutil.rmtree(out, ignore_errors=True)
     with TemporaryDirectory(prefix="book-", dir=out.parent) as work:
         try:
-            build(root, sys.argv[1], Path(work)).rename(out)
+            build(root, simulator, Path(work)).rename(out)
         except (BookError, subprocess.CalledProcessError) as error:
             sys.exit(f"book.sh: {error}")
 

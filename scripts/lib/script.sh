@@ -12,6 +12,9 @@ print_help() { sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p;}' "$SCRIPT"; }
 help_if_asked() { case ${1:-} in -h | --help) print_help; exit 0 ;; esac; }
 usage() { print_help >&2; exit 2; }
 
+# Creates cargo's target directory, and prints its absolute path. Call it before you change the directory.
+target_dir() { mkdir -p "${CARGO_TARGET_DIR:-$ROOT/target}" && realpath "${CARGO_TARGET_DIR:-$ROOT/target}"; }
+
 say() { echo "${SCRIPT##*/}: $*" >&2; }
 cannot_run() { say "$*; see --help"; exit 3; }
 need() { # PROGRAM…

@@ -6,7 +6,8 @@ import { after, afterEach, test } from "node:test";
 import { pathToFileURL } from "node:url";
 import { launch, open } from "./harness.js";
 
-const BOOK = pathToFileURL("target/book/").href;
+const BOOK_DIR = process.env.BOOK_DIR ?? "target/book";
+const BOOK = pathToFileURL(`${BOOK_DIR}/`).href;
 const LESSONS = {
   "1-log": ["torn-log"],
   "2-sstables": ["write"],
@@ -52,8 +53,31 @@ test("a search leads to a section, and omits the source files", async () => {
   await page.locator("main mark", { hasText: "Bloom" }).first().waitFor();
 });
 
+/** @param {string} query */
+async function search(query) {
+  await page.goto(`${BOOK}index.html?search=${encodeURIComponent(query)}`);
+  await page.getByText(`search results for '${query}'`).waitFor();
+  const links = await page.locator("#mdbook-searchresults a").evaluateAll((all) => all.map((link) => link.getAttribute("href") ?? ""));
+  return links.map((link) => link.replace(/\?[^#]*/, ""));
+}
+
+test("a search ranks titles and headings first, and the manual before the internals", async () => {
+  for (const [query, first] of [
+    ["limits", "docs/limits.html#limits"],
+    ["leases", "docs/transactions-and-leases.html#transactions-watches-and-leases"],
+    ["fencing", "docs/transactions-and-leases.html#fencing"],
+    ["overload", "docs/internals/overload.html#overload"],
+  ]) {
+    assert.equal((await search(query))[0], first);
+  }
+
+  // No heading has this word.
+  const isManual = (await search("bytewise")).map((link) => /^docs\/[^/]+$/.test(link));
+  assert.ok(isManual[0] && isManual.lastIndexOf(true) < isManual.indexOf(false));
+});
+
 test("each lesson runs to its end inside its chapter, and fits its frame", async () => {
-  assert.equal(readdirSync("target/book/lessons").length, Object.values(LESSONS).flat().length);
+  assert.equal(readdirSync(`${BOOK_DIR}/lessons`).length, Object.values(LESSONS).flat().length);
   for (const [chapter, names] of Object.entries(LESSONS)) {
     await page.goto(`${BOOK}docs/guide/${chapter}.html`);
     for (const name of names) {
