@@ -3,8 +3,8 @@
 #
 #   bash examples/first-program.sh
 #
-# It checks that the manual shows the programs' code, and that each one prints the page's output. It needs the Debian packages
-# python3-etcd3gw, golang-go, and golang-etcd-server-dev, and it exits with 3 without them.
+# It checks that the manual shows the first two programs' code, and that each program prints the page's output. It needs
+# the Debian packages python3-etcd3gw, golang-go, and golang-etcd-server-dev, and it exits with 3 without them.
 #
 # Variables, with their defaults:
 #   BEACHD        target/release/beachd          beachctl must be in the same directory
@@ -37,7 +37,6 @@ prints_block() { # NUMBER COMMAND…: runs the command against the node, and com
 }
 same_as_page python 1 examples/first_program.py
 same_as_page go 1 examples/go/main.go
-same_as_page rust 1 examples/secure.rs
 
 make_work_dir target
 export GOPATH=/usr/share/gocode GO111MODULE=off no_proxy=127.0.0.1

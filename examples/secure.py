@@ -17,7 +17,7 @@ def main(endpoint: str) -> None:
     db = Etcd3Client(host=host, port=int(port), api_path="/v3/", protocol="https", ca_cert="certs/ca.pem")
     db.session.trust_env = False  # Otherwise, REQUESTS_CA_BUNDLE overrides ca_cert.
 
-    # Exchange the password for a login token, and send it with each call.
+    # Exchange the password for a login, and send it with each call.
     password = Path("app.token").read_text().strip()
     login = db.post(db.get_url("/auth/authenticate"), json={"name": "app", "password": password})
     db.session.headers["Authorization"] = login["token"]

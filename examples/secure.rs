@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err("another worker has the job".into());
     }
 
-    // Both changes have the transaction's sequence number.
+    // Both changes have the transaction's revision.
     for change in client.watch(WatchOptions::prefix(b"app/").from(txn.seq)).take(2) {
         let change = change?;
         if let ChangeKind::Put { value, .. } = change.kind {

@@ -10,6 +10,7 @@
 # The first run builds `loadgen/engines` with RocksDB's bundled sources, which takes half an hour on two cores. It needs a C++
 # compiler and libclang, and installs them if they are missing. RocksDB is built for this machine (-march=native), as in its own
 # makefile. Otherwise it would compute its checksums in software. CI builds without RocksDB (`--no-default-features`).
+# To use an existing RocksDB instead, set ROCKSDB_LIB_DIR and LD_LIBRARY_PATH to its directory.
 #
 # Then the engines run the workloads of `beach-bench` in turn, with equal settings, and each step in its own process. See
 # `beach-bench-peers --help` and loadgen/engines/src/turns.rs. Workloads with syncs are compared with raw append + fdatasync,

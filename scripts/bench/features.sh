@@ -9,9 +9,15 @@
 #   --rounds 5               prints medians of five rounds, in which the systems alternate
 #   --systems beachd,etcd    measures only these of beachd, db, etcd, and valkey
 #
-# The table has the worst rows first. docs/benchmarks.md explains its columns. The rows with data
-# beyond memory need a memory cgroup. The script needs Linux, openssl, and protoc (Debian:
-# protobuf-compiler).
+# Each row runs with seeded random inputs at two sizes, ten times apart. A round takes about six
+# minutes. The table has the worst rows first, and shows the larger size:
+#   CPU       the servers' time; for beachctl, the Rust clients, and Db, also the client's
+#   Syncs     the cache flushes of the whole disk, so keep other programs idle
+#   Growth    the CPU time, divided by ten times that at the smaller size; 1 is linear
+#   ÷ etcd    BeachDB's time divided by etcd's, through its closest interface; ÷ Valkey is similar
+#
+# The rows with data beyond memory need a memory cgroup. The script needs Linux, openssl, and protoc
+# (Debian: protobuf-compiler).
 # Variables: B (target/release), OUT (target/features), which gets the data and table.md.
 set -euo pipefail
 . "$(dirname "$0")/../lib/cgroup.sh"
