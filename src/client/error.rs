@@ -86,8 +86,9 @@ pub enum ClientError {
         /// The limit.
         max_bytes: usize,
     },
-    /// The call needs the ends of batches, which nodes report since version 0.6.
-    #[error("the node is too old to mark the ends of batches; upgrade it")]
+    /// The call needs the end of a batch or the lease of a key, which a node of version 0.5 does
+    /// not report.
+    #[error("the node is too old to report the ends of batches and the leases of keys; upgrade it")]
     OldNode,
 }
 

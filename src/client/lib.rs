@@ -260,8 +260,16 @@ pub struct Found {
     pub seq: SequenceNumber,
     /// The last operation applied when it was read.
     pub applied: SequenceNumber,
-    /// The key's lease, or [`LeaseId::ZERO`] if it has none. Nodes report it since version 0.6.
-    pub lease: LeaseId,
+    /// `None` if the node does not report leases.
+    lease: Option<LeaseId>,
+}
+
+impl Found {
+    /// The key's lease, or [`LeaseId::ZERO`] if it has none. A node of version 0.5 does not report
+    /// it, and the error is then [`ClientError::OldNode`].
+    pub fn lease(&self) -> Result<LeaseId, ClientError> {
+        self.lease.ok_or(ClientError::OldNode)
+    }
 }
 
 /// A write that is durable and applied. If the batch has only conditions, the first sequence number

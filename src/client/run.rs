@@ -16,7 +16,7 @@
 //!
 //! - All reads see one revision, and the closure's own writes.
 //! - The writes are committed together, and only if nothing that was read has changed. This
-//!   includes an absent key, and any key under a scanned prefix.
+//!   includes an absent key, and any key under a scanned prefix. A restore counts as a change.
 //! - Otherwise the closure runs again after a pause, so **it should have no other effects.** No
 //!   repetition begins after the client's timeout; the error is then [`ClientError::Conflict`].
 //!   Each read and each commit has its own timeout.
@@ -60,9 +60,17 @@ impl Client {
             let result = work(&mut tx);
             match tx.attempt.end(result)? {
                 Next::Return(value) => return Ok(value),
-                Next::Commit(txn, value) if self.commit(&txn)?.succeeded => return Ok(value),
-                Next::Commit(..) | Next::Repeat => block_on(retries.pause(&mut self.core))?,
+                Next::Commit(commit, value) => {
+                    self.core.only_cluster = commit.cluster;
+                    let result = self.commit(&commit.txn);
+                    self.core.only_cluster = None;
+                    if commit.is_applied(result)? {
+                        return Ok(value);
+                    }
+                }
+                Next::Repeat => {}
             }
+            block_on(retries.pause(&mut self.core))?;
         }
     }
 }

@@ -5,8 +5,10 @@ mod table;
 use crate::etcd::run_etcd;
 use crate::load::Habits;
 use crate::upgrade::{LAST, build, roll, upgrade_under_load};
+use beachdb_client::{ClientError, WatchOptions};
 use std::process::Stdio;
 use std::sync::Mutex;
+use std::time::Duration;
 use testkit::cluster::Cluster;
 use testkit::{beachd_program, has_program, or_skip};
 
@@ -68,4 +70,33 @@ fn first_plain_write_after_the_upgrade_ends_the_way_back() {
     let output = cluster.node(1).command(&[]).stderr(Stdio::piped()).output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains("newer"), "{said}");
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit"]
+fn client_guesses_nothing_that_the_last_release_does_not_report() {
+    let _alone = ALONE.lock();
+    let Some(old) = or_skip(build(LAST)) else { return };
+    let mut cluster = Cluster::prepared(1);
+    cluster.nodes[0].program = Some(old);
+    cluster.spawn(1);
+    cluster.wait_ready(&[1]);
+    let mut client = testkit::client(cluster.node(1).listen);
+    let lease = client.grant_lease(Duration::from_secs(3600)).unwrap().id;
+    let seq = client.put_with_lease(b"app/key", b"value", lease).unwrap().last_seq;
+
+    let found = client.get(b"app/key").unwrap().unwrap();
+    assert_eq!((found.lease(), &found.value[..]), (Err(ClientError::OldNode), &b"value"[..]));
+    assert_eq!(client.mirror("app/").unwrap_err(), ClientError::OldNode);
+    let batch = client.watch(WatchOptions::prefix("app/").from(seq)).next_batch();
+    assert_eq!(batch, Some(Err(ClientError::OldNode)));
+    client.run(|tx| tx.get("app/key").map(|old| tx.put("copy", old.unwrap()))).unwrap();
+
+    cluster.terminate(1);
+    cluster.nodes[0].program = None;
+    cluster.spawn(1);
+    cluster.wait_ready(&[1]);
+    assert_eq!(client.get(b"app/key").unwrap().unwrap().lease(), Ok(lease));
+    assert_eq!(client.get(b"copy").unwrap().unwrap().value, "value");
+    assert_eq!(client.mirror("app/").unwrap().view().len(), 1);
 }

@@ -260,9 +260,16 @@ impl Client {
 
     /// Runs a write.
     pub(super) fn send<T: Outcome + 'static>(&self, write: Write<'static>) -> Call<T> {
+        self.send_by(self.caller(), write)
+    }
+
+    pub(super) fn send_by<T: Outcome + 'static>(
+        &self,
+        mut caller: Caller<Tasks>,
+        write: Write<'static>,
+    ) -> Call<T> {
         let is_read = write.is_read();
         let shared = (self.has_session && !is_read).then(|| Arc::clone(&self.shared));
-        let mut caller = self.caller();
         let lost = if is_read { Effect::None } else { Effect::Unknown };
         Call::start(self.driver(), self.timeout, lost, async move {
             match shared {

@@ -3,6 +3,7 @@
 use super::Client;
 use super::driver::Tasks;
 use crate::core::Caller;
+use crate::core::keys::Write;
 use crate::core::run::{Attempt, Next, Retries};
 use crate::{ClientError, LeaseId, locked};
 use bytes::Bytes;
@@ -65,8 +66,11 @@ impl Client {
             };
             match next {
                 Next::Return(value) => return Ok(value),
-                Next::Commit(txn, value) => {
-                    if self.commit(&txn).await?.succeeded {
+                Next::Commit(commit, value) => {
+                    let mut committer = self.caller();
+                    committer.only_cluster = commit.cluster;
+                    let result = self.send_by(committer, Write::txn(&commit.txn)?).await;
+                    if commit.is_applied(result)? {
                         return Ok(value);
                     }
                 }

@@ -2,6 +2,7 @@
 
 use super::attempt::{AttemptError, BACKOFF, LAST_BACKOFF, Subject, WireError};
 use super::deadline::Limits;
+use super::lineage::wrong_cluster;
 use super::{Caller, Driver, Wire};
 use crate::ClientError;
 use beachdb_base::Nanos;
@@ -106,9 +107,12 @@ impl<D: Driver> Caller<D> {
             return Err(self.failure(attempt, effect_if_unsent(request)));
         }
 
-        let outcome = match self.check_home(effect_if_unsent(request)) {
-            Ok(()) => self.attempt(request, Limits { until, deadline }).await,
-            Err(error) => Err(error),
+        let outcome = match (self.check_home(effect_if_unsent(request)), self.only_cluster) {
+            (Err(error), _) => Err(error),
+            (Ok(()), Some(only)) if only != self.cluster_uid() => {
+                Err(self.refused(wrong_cluster(only, self.cluster_uid())))
+            }
+            (Ok(()), _) => self.attempt(request, Limits { until, deadline }).await,
         };
         D::publish(self);
         outcome
@@ -171,7 +175,7 @@ impl<D: Driver> Caller<D> {
         if request.has_details() && self.has_details() { explain | FLAG_DETAILS } else { explain }
     }
 
-    fn has_details(&self) -> bool {
+    pub(super) fn has_details(&self) -> bool {
         self.connection.as_ref().is_some_and(|connection| connection.hello().has_details())
     }
 

@@ -31,6 +31,8 @@ pub(crate) struct Caller<D: Driver> {
     /// Set if a router owns this caller.
     pub binding: Option<Binding>,
     pub home: Home,
+    /// While this is set, no request goes to another cluster, not even to a restored copy.
+    pub only_cluster: Option<ClusterUid>,
     /// When the current series of failed connection attempts began.
     pub unreachable_since: Option<Nanos>,
     pub next_leader_check: Nanos,
@@ -82,6 +84,7 @@ impl<D: Driver> Caller<D> {
             details: Vec::new(),
             binding: None,
             home,
+            only_cluster: None,
             unreachable_since: None,
             next_leader_check: Nanos::ZERO,
             keeper,

@@ -139,7 +139,8 @@ impl<D: Driver> Caller<D> {
     ) -> Result<(Option<Found>, SequenceNumber), ClientError> {
         match response {
             Response::Value { seq, applied, value } => {
-                let lease = self.details.pop().map_or(LeaseId::ZERO, LeaseId);
+                let lease = LeaseId(self.details.pop().unwrap_or(0));
+                let lease = self.has_details().then_some(lease);
                 Ok((Some(Found { value, seq, applied, lease }), applied))
             }
             Response::NotFound { applied } => Ok((None, applied)),

@@ -134,6 +134,10 @@ async fn load(
                 view.insert(entry.key, entry.value);
             }
             options.check_size(&view)?;
+            // Only this node keeps the scan's revision readable, so other tasks must not move it.
+            if pager.needs_page() {
+                caller.driver = caller.driver.alone();
+            }
             if let Err(error) = caller.check_details() {
                 old_nodes += 1;
                 if old_nodes >= caller.route.len() {

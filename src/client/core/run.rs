@@ -8,11 +8,11 @@
 
 use super::scan::Pager;
 use super::{Caller, Driver};
-use crate::{ClientError, ErrorCode, ScanOptions};
+use crate::{ClientError, Effect, ErrorCode, ScanOptions, TxnResult};
 use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
-use beachdb_base::{LeaseId, Nanos, SequenceNumber, planted};
+use beachdb_base::{ClusterUid, LeaseId, Nanos, SequenceNumber, planted};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +25,8 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_mi
 pub(crate) struct Attempt {
     /// The first read chooses it.
     snapshot: Option<SequenceNumber>,
+    /// The cluster that has answered the first read.
+    cluster: Option<ClusterUid>,
     /// The sequence number of each key that was read; 0 if the key was absent.
     read: BTreeMap<Vec<u8>, SequenceNumber>,
     scanned: BTreeSet<Vec<u8>>,
@@ -37,9 +39,30 @@ pub(crate) struct Attempt {
 /// What follows an execution of the closure.
 pub(crate) enum Next<T> {
     Return(T),
-    /// Return the value if this transaction succeeds, and otherwise repeat the closure.
-    Commit(Txn, T),
+    /// Return the value if the commit succeeds, and otherwise repeat the closure.
+    Commit(Commit, T),
     Repeat,
+}
+
+/// The writes of a closure, with a compare for each read.
+pub(crate) struct Commit {
+    pub txn: Txn,
+    /// No other cluster may get the transaction. A restore brings deleted keys back with their old
+    /// sequence numbers, so the compare of a scanned range would not notice them.
+    pub cluster: Option<ClusterUid>,
+}
+
+impl Commit {
+    /// Whether the writes were applied. If not, the closure can be repeated.
+    pub fn is_applied(&self, result: Result<TxnResult, ClientError>) -> Result<bool, ClientError> {
+        let error = match result {
+            Ok(result) => return Ok(result.succeeded),
+            Err(error) => error,
+        };
+        let is_refused =
+            error.code() == Some(ErrorCode::WrongCluster) && error.effect() == Effect::NotApplied;
+        if is_refused && self.cluster.is_some() { Ok(false) } else { Err(error) }
+    }
 }
 
 /// The pauses of one call of `run`.
@@ -81,7 +104,7 @@ impl Attempt {
 
         let read = caller.get_with_revision(key, self.snapshot.unwrap_or_default()).await;
         let (found, revision) = self.note_failure(read)?;
-        self.read_at(revision)?;
+        self.read_at(revision, caller.cluster_uid())?;
         if found.is_some() || !planted!(RunIgnoresAbsentKey) {
             self.read.insert(key.to_vec(), found.as_ref().map(|it| it.seq).unwrap_or_default());
         }
@@ -103,7 +126,7 @@ impl Attempt {
                 self.read.insert(entry.key.to_vec(), entry.seq);
                 keys.insert(entry.key, entry.value);
             }
-            self.read_at(pager.snapshot())?;
+            self.read_at(pager.snapshot(), caller.cluster_uid())?;
         }
         self.scanned.insert(prefix.to_vec());
 
@@ -134,7 +157,7 @@ impl Attempt {
         match failure {
             Some(error) => Err(error.into()),
             None if self.written.is_empty() => Ok(Next::Return(value)),
-            None => Ok(Next::Commit(self.into_txn(), value)),
+            None => Ok(Next::Commit(self.into_commit(), value)),
         }
     }
 
@@ -145,14 +168,19 @@ impl Attempt {
         result
     }
 
-    /// A read has seen this revision. It differs from the first one only in a cluster that was
-    /// still at revision 0, which no request can name.
-    fn read_at(&mut self, revision: SequenceNumber) -> Result<(), ClientError> {
-        let is_shared = *self.snapshot.get_or_insert(revision) == revision;
+    /// A read has seen this revision in this cluster. The revision differs from the first one only
+    /// in a cluster that was still at revision 0, which no request can name.
+    fn read_at(
+        &mut self,
+        revision: SequenceNumber,
+        cluster: ClusterUid,
+    ) -> Result<(), ClientError> {
+        let is_shared = *self.snapshot.get_or_insert(revision) == revision
+            && *self.cluster.get_or_insert(cluster) == cluster;
         self.note_failure(if is_shared { Ok(()) } else { Err(ClientError::Conflict) })
     }
 
-    fn into_txn(self) -> Txn {
+    fn into_commit(self) -> Commit {
         let compare =
             |start, end, is, seq| Compare { start, end, target: CompareTarget::Modified(seq), is };
         let snapshot = self.snapshot.unwrap_or_default();
@@ -167,6 +195,7 @@ impl Attempt {
             Some((value, lease)) => TxnOp::Put { key, value: value.into(), lease },
             None => TxnOp::Delete { key },
         });
-        Txn { compares: keys.chain(ranges).collect(), then_ops: writes.collect(), ..Txn::default() }
+        let (compares, then_ops) = (keys.chain(ranges).collect(), writes.collect());
+        Commit { txn: Txn { compares, then_ops, ..Txn::default() }, cluster: self.cluster }
     }
 }

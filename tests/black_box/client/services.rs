@@ -7,6 +7,7 @@ use beachdb_client::{
     WatchOptions, WriteBatch, aio,
 };
 use beachdb_proto::Opcode;
+use std::cell::RefCell;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -23,6 +24,14 @@ fn text_of(view: &View) -> String {
         format!("{}={} ", key.escape_ascii(), value.escape_ascii())
     };
     view.iter().map(pair).collect()
+}
+
+fn restore(node: &mut Beachd, backup: &str) {
+    node.stop();
+    std::fs::remove_dir_all(node.data()).unwrap();
+    let data = node.data().to_str().unwrap().to_owned();
+    beachd(&["restore", "--no-start", "--from", backup, "--data-dir", &data], b"").ok();
+    node.restart();
 }
 
 /// Its changes need several replies.
@@ -114,11 +123,7 @@ fn mirror_reloads_after_a_lost_history_and_after_a_restore() {
     assert_eq!(text_of(&mirror.changed().unwrap()), "app/b=v ");
     wait_until("a current copy", || mirror.age() < Duration::from_secs(2));
 
-    node.stop();
-    std::fs::remove_dir_all(node.data()).unwrap();
-    let data = node.data().to_str().unwrap().to_owned();
-    beachd(&["restore", "--no-start", "--from", &backup, "--data-dir", &data], b"").ok();
-    node.restart();
+    restore(&mut node, &backup);
     assert_eq!(text_of(&mirror.changed().unwrap()), "app/a=v app/b=v ");
     assert_eq!(mirror.error(), None);
 }
@@ -213,6 +218,47 @@ fn closure_conflicts_with_each_change_of_what_it_has_read() {
     }
 }
 
+/// Guarantee: K11
+#[test]
+fn closure_is_repeated_if_a_restore_brings_a_scanned_key_back() {
+    let mut node = Beachd::start();
+    let mut client = connect(&node);
+    client.write(&puts(&["list/a", "list/b"])).unwrap();
+    let backup = node.scratch().join("backup").to_str().unwrap().to_owned();
+    node.ctl(&["backup", &backup]).ok();
+
+    client.delete(b"list/b").unwrap();
+    let mut seen = Vec::new();
+    let run = client.run(|tx| {
+        seen.push(tx.scan_prefix("list/")?.len());
+        if seen.len() == 1 {
+            restore(&mut node, &backup);
+        }
+        tx.put("counted", "");
+        Ok(())
+    });
+    assert_eq!((run, seen), (Ok(()), vec![1, 2]));
+
+    let backup = format!("{backup}-2");
+    node.ctl(&["backup", &backup]).ok();
+    client.delete(b"list/b").unwrap();
+    let (node, seen) = (RefCell::new(node), RefCell::new(Vec::new()));
+    let run = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = aio::Client::with_options(options([&node.borrow().listen])).unwrap();
+        let run = client.run(async |mut tx| {
+            let keys = tx.scan_prefix("list/").await?;
+            seen.borrow_mut().push(keys.len());
+            if seen.borrow().len() == 1 {
+                restore(&mut node.borrow_mut(), &backup);
+            }
+            tx.put("counted", "");
+            Ok(())
+        });
+        run.await
+    });
+    assert_eq!((run, seen.take()), (Ok(()), vec![1, 2]));
+}
+
 #[test]
 fn closure_sees_its_writes_and_writes_nothing_after_an_error() {
     let node = Beachd::start();
@@ -271,15 +317,15 @@ async fn async_client_has_the_calls_of_the_blocking_one() {
     let client = aio::Client::with_options(options([&node.listen])).unwrap();
     let lease = client.grant_lease(HOUR).await.unwrap().id;
     let before = client.put("app/key", "1").await.unwrap().last_seq;
-    assert_eq!(client.get("app/key").await.unwrap().unwrap().lease, LeaseId::ZERO);
+    assert_eq!(client.get("app/key").await.unwrap().unwrap().lease(), Ok(LeaseId::ZERO));
     let attach = client.txn().if_lease("app/key", LeaseId::ZERO).update_lease("app/key", lease);
     assert!(attach.get_at("app/key", before).commit().await.unwrap().succeeded);
 
-    assert_eq!(client.get("app/key").await.unwrap().unwrap().lease, lease);
-    assert_eq!(client.get_stale("app/key").await.unwrap().0.unwrap().lease, lease);
-    assert_eq!(client.get_at("app/key", before).await.unwrap().unwrap().lease, LeaseId::ZERO);
+    assert_eq!(client.get("app/key").await.unwrap().unwrap().lease(), Ok(lease));
+    assert_eq!(client.get_stale("app/key").await.unwrap().0.unwrap().lease(), Ok(lease));
+    assert_eq!(client.get_at("app/key", before).await.unwrap().unwrap().lease(), Ok(LeaseId::ZERO));
     node.ctl(&["compact"]).ok();
-    assert_eq!(connect(&node).get(b"app/key").unwrap().unwrap().lease, lease);
+    assert_eq!(connect(&node).get(b"app/key").unwrap().unwrap().lease(), Ok(lease));
     assert_eq!(client.get_lease_with_keys(lease).await.unwrap().unwrap().1, ["app/key"]);
     assert_eq!(client.list_leases().await.unwrap().len(), 1);
     client.revoke_lease(lease).await.unwrap();
