@@ -6,7 +6,6 @@ use crate::frame::{self, Event, Frame};
 use crate::roles::Roles;
 use crate::traffic::{INTERVALS, Traffic};
 use beachdb_base::Nanos;
-use beachdb_base::breakdown::time;
 use beachdb_doctor::rules::diagnose;
 use beachdb_doctor::survey::{self, Answer, Survey};
 use beachdb_node::Node;
@@ -61,8 +60,7 @@ pub fn report(node: &Node, now: Nanos, records: Records<'_>) -> Vec<u8> {
     });
     part["links"] = links.collect();
     part["requests"] = records.traffic.frame(now, INTERVALS);
-    let slow = records.slow.into_iter().filter_map(|it| with_election(it, now, records.roles));
-    part["slow"] = slow.collect();
+    part["slow"] = records.slow.into();
     part["watches"] = stats.reads.watches.into();
 
     // The bounds of a region are keys, so they are left out.
@@ -81,22 +79,6 @@ pub fn report(node: &Node, now: Nanos, records: Records<'_>) -> Vec<u8> {
         at_ms: frame::millis(now),
     };
     serde_json::to_vec(&report).expect("a report has string keys")
-}
-
-/// A request that waits for a leader spends its time in a queue or an unread connection, so its
-/// stages do not show the cause. `None` if the request is older than all known changes of role.
-fn with_election(mut request: Value, now: Nanos, roles: &Roles) -> Option<Value> {
-    let ago_ns = request["ended_ms_ago"].as_u64()? * 1_000_000;
-    let end = Nanos(now.0.saturating_sub(ago_ns));
-    if !roles.remembers(end) {
-        return None;
-    }
-    if let Some(total_ns) = error_texts::wait_without_cause(request["waited_for"].as_str()?)
-        && let Some(election) = roles.election(Nanos(end.0.saturating_sub(total_ns)), end)
-    {
-        request["waited_for"] = format!("{}: waited for {election}", time(total_ns)).into();
-    }
-    Some(request)
 }
 
 /// A report that has arrived.

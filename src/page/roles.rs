@@ -65,17 +65,15 @@ impl Roles {
         Some(Event { at_ms: millis(at), text: standing.sentence(self.node)?, id: None })
     }
 
-    /// Whether the changes reach back to this time.
-    pub(crate) fn remembers(&self, at: Nanos) -> bool {
-        self.changes.len() < MAX_CHANGES || self.changes[0].0 <= at
-    }
-
     /// The words for an election between two times. `None` if the node knew one leader throughout.
-    pub(crate) fn election(&self, from: Nanos, to: Nanos) -> Option<String> {
+    /// A request that `has_succeeded` without a leader has not needed one.
+    #[must_use]
+    pub fn election(&self, from: Nanos, to: Nanos, has_succeeded: bool) -> Option<String> {
         let last_change = |time| self.changes.iter().rfind(|(at, _)| *at <= time);
         let (changed_at, Standing(_, Term(term), leader)) = *last_change(to)?;
         let Some(NodeId(leader)) = leader else {
-            return Some("an election, because this node knew no leader".to_owned());
+            return (!has_succeeded)
+                .then(|| "an election, because this node knew no leader".into());
         };
 
         // A follower that has only lost contact returns to the same leader.
@@ -104,9 +102,10 @@ mod tests {
             roles.note(Nanos(at), 1, standing);
         }
 
-        let election = |from, to| roles.election(Nanos(from), Nanos(to)).unwrap_or_default();
+        let election = |from, to| roles.election(Nanos(from), Nanos(to), false).unwrap_or_default();
         assert_eq!([election(1, 9), election(21, 29), election(41, 99)], ["", "", ""]);
         assert_eq!(election(5, 15), "an election, because this node knew no leader");
+        assert_eq!(roles.election(Nanos(5), Nanos(15), true), None, "a stale read");
         assert_eq!(election(5, 25), "the election of node 3 in term 2");
         assert_eq!(election(35, 45), "contact with the leader, node 3");
     }

@@ -162,6 +162,7 @@ test("a write during an election names the election", async (t) => {
   await press(page, `Kill node ${leader}`);
   await shows(page, "#verdict", `node ${leader} is down`);
   beachctl(demo.port + 100 * follower, "put", "during", "election");
+  assert.match(beachctl(demo.port + 100 * follower, "slowlog"), /waited for the election of node \d/);
   for (const it of [page, own]) {
     await it.locator(`#requests [data-choose="${follower}"]`).click();
     await shows(it, "#requests li", /(PUT|WRITE).*waited for the election of node \d in term \d/);

@@ -28,11 +28,12 @@
 
 use crate::clients::caller::Caller;
 use beachdb_base::batch::Op;
-use beachdb_base::breakdown::Breakdown;
+use beachdb_base::breakdown::{Breakdown, time};
 use beachdb_base::limits::{MAX_MONITOR_EVENTS, MAX_MONITOR_KEY_BYTES, MAX_MONITORS};
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, NodeId};
 use beachdb_node::Origin;
+use beachdb_page::roles::Roles;
 use beachdb_proto::monitor::MonitorRequest;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response, ScanRange, text};
 use beachdb_proto::{Operation, Reply};
@@ -77,6 +78,20 @@ impl RequestRecord {
         };
         Self { request_id, opcode, error, index, reply_bytes: 0, explain: false, path }
     }
+
+    /// One sentence about what took most of the time.
+    fn waited_for(&self, roles: &Roles) -> String {
+        // A request that waits for a leader spends its time in a queue or in an unread connection,
+        // so its stages do not show the cause.
+        let (stage, _) = self.path.longest();
+        let has_own_cause =
+            matches!(stage, Stage::Append | Stage::Sync | Stage::ReadJob | Stage::Flush);
+        let (total, end) = (self.path.total(), self.path.known_to());
+        match roles.election(Nanos(end.0 - total), end, self.error.is_none()) {
+            Some(election) if !has_own_cause => format!("{}: waited for {election}", time(total)),
+            _ => self.path.sentence(self.opcode.is_write()),
+        }
+    }
 }
 
 /// The key that groups slow requests: the second in which they ended, their opcode, and their
@@ -90,6 +105,7 @@ struct Explained {
     caller: Caller,
     record: RequestRecord,
     cause: Cause,
+    waited_for: String,
     /// The number of other slow requests with the same cause.
     more: u64,
 }
@@ -112,7 +128,7 @@ impl Explained {
             "total_ns": path.total(),
             "stages_ns": stages,
             "completed_by": path.peer().map(|node| node.0),
-            "waited_for": path.sentence(opcode.is_write()),
+            "waited_for": self.waited_for,
             "more": self.more,
         })
     }
@@ -208,6 +224,8 @@ impl Monitor {
 /// The slow log, the explained requests, and the monitors of one loop.
 #[derive(Debug)]
 pub struct RequestRecords {
+    /// The node's changes of role, which show whether a request has waited for an election.
+    pub roles: Roles,
     node: NodeId,
     /// Nanoseconds; `u64::MAX`: nothing is slow.
     threshold: u64,
@@ -225,8 +243,9 @@ pub struct RequestRecords {
 impl RequestRecords {
     /// Empty records for this node. `threshold` is in nanoseconds, and `u64::MAX` turns the slow
     /// log off.
-    pub const fn new(node: NodeId, threshold: u64) -> Self {
+    pub fn new(node: NodeId, threshold: u64) -> Self {
         Self {
+            roles: Roles::default(),
             node,
             threshold,
             seen: 0,
@@ -280,7 +299,14 @@ impl RequestRecords {
         }
         let cause = (path.known_to().0 / 1_000_000_000, record.opcode, path.longest().0);
         // The record is copied only if it is kept. Few are kept among thousands with one cause.
-        let entry = |more| Explained { conn, caller: caller.clone(), record: *record, cause, more };
+        let entry = |more| Explained {
+            conn,
+            caller: caller.clone(),
+            record: *record,
+            cause,
+            waited_for: record.waited_for(&self.roles),
+            more,
+        };
         if record.explain {
             push(&mut self.explained, MAX_EXPLAINED_REQUESTS, entry(0));
         }
@@ -311,14 +337,16 @@ impl RequestRecords {
 
     /// The newest slow requests for the page, which must not name users or clients.
     pub fn slow_without_clients(&self, now: Nanos, most: usize) -> Vec<Value> {
-        let shown = self.slow.iter().rev().take(most).map(|Explained { record, more, .. }| {
-            json!({
-                "opcode": record.opcode.name(),
-                "ended_ms_ago": now.since(record.path.known_to()) / 1_000_000,
-                "waited_for": record.path.sentence(record.opcode.is_write()),
-                "more": more,
-            })
-        });
+        let shown = self.slow.iter().rev().take(most).map(
+            |Explained { record, waited_for, more, .. }| {
+                json!({
+                    "opcode": record.opcode.name(),
+                    "ended_ms_ago": now.since(record.path.known_to()) / 1_000_000,
+                    "waited_for": waited_for,
+                    "more": more,
+                })
+            },
+        );
         shown.collect()
     }
 

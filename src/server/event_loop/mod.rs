@@ -99,6 +99,7 @@ use beachdb_env::net::{self, WAKE_TOKEN};
 use beachdb_env::{Completion, Jobs, Lane};
 use beachdb_node::handshake::Report;
 use beachdb_node::{Action, Event, Node, Origin};
+use beachdb_page::roles::Standing;
 use beachdb_proto::Reply;
 use beachdb_proto::Survey;
 use beachdb_proto::{ErrorCode, Opcode};
@@ -369,7 +370,10 @@ impl EventLoop {
             self.acceptor.listeners = Listeners::default();
         }
 
-        // 7. Send messages and replies while the disk writes the log group.
+        // 7. Send messages and replies while the disk writes the log group. The record of a slow
+        //    reply names the election that has ended in this turn.
+        let standing = Standing::of(self.cx.service.node().raft());
+        self.cx.records.roles.note(self.cx.now, self.cx.settings.node_id, standing);
         self.send_pulses();
         self.send_notices();
         self.respond()?;

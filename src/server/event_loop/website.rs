@@ -12,7 +12,6 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_env::Lane;
 use beachdb_etcd::Condition;
 use beachdb_page::live::{self, Composer, Received, Records};
-use beachdb_page::roles::{Roles, Standing};
 use beachdb_page::traffic::Traffic;
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::ReportFrame;
@@ -31,7 +30,6 @@ const SLOW_REQUESTS: usize = 8;
 pub(super) struct Website {
     pub http: Option<HttpPort>,
     traffic: Traffic,
-    roles: Roles,
     pub rounds: Rounds,
 }
 
@@ -68,8 +66,6 @@ impl Website {
 
     /// Runs at the end of each turn.
     pub fn serve_viewers(&mut self, cx: &mut Context) {
-        self.roles.note(cx.now, cx.settings.node_id, Standing::of(cx.service.node().raft()));
-
         let begins_round = self.has_viewers() && self.rounds.is_due(cx.now);
         if begins_round || cx.peers.has_reports() {
             self.exchange_reports(cx, begins_round);
@@ -100,7 +96,7 @@ impl Website {
         let wall_ms = cx.wall_ms();
         cx.service.node_mut().set_links(cx.peers.status(cx.now), wall_ms);
         let slow = cx.records.slow_without_clients(cx.now, SLOW_REQUESTS);
-        let records = Records { traffic: &mut self.traffic, roles: &self.roles, slow };
+        let records = Records { traffic: &mut self.traffic, roles: &cx.records.roles, slow };
         let json = Bytes::from(live::report(cx.service.node(), cx.now, records));
         for to in askers {
             cx.peers.send_report(to, &ReportFrame { json: json.clone() });
