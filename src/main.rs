@@ -115,6 +115,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
             return code(Err(e));
         }
         server::keep_modes_of(dir);
+        os::keep_owner_of(dir);
     }
     match command {
         Command::Rejoin(args) => {
@@ -132,6 +133,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
                 if let Err(why) = given.check_new_directory(&disk, &config) {
                     return refuse(&[why]);
                 }
+                os::keep_owner_of(&config.data_dir());
                 code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
             Err(e) => wrong(&e, line),

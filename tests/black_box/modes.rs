@@ -1,9 +1,9 @@
 //! The permissions of the files of a node.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
-use testkit::{Daemon, beachctl};
+use testkit::{Ability, Beachd, Daemon, beachctl, beachd, is_root, skip};
 
 fn all_below(path: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
@@ -40,4 +40,40 @@ fn new_directory_is_private_and_an_existing_one_keeps_its_modes() {
     let tables = write_table(&data);
     assert_eq!(Vec::from_iter(tables.iter().map(|table| mode(table) & 0o047)), [0o040]);
     assert_eq!(mode(&data), 0o750);
+}
+
+#[test]
+fn offline_commands_of_root_keep_the_owner_of_the_directory() {
+    const NOBODY: u32 = 65_534;
+    let mut node = Beachd::start();
+    let (dir, backup) = (node.data(), node.scratch().join("backup"));
+    let (data, from) = (dir.to_str().unwrap(), backup.to_str().unwrap());
+    node.ctl(&["put", "k", "v"]).ok();
+    node.ctl(&["backup", from]).ok();
+    node.stop();
+    fs::remove_dir_all(&dir).unwrap();
+    fs::create_dir(&dir).unwrap();
+    if !is_root() || lchown(&dir, Some(NOBODY), Some(NOBODY)).is_err() {
+        return skip(Ability::OtherUser, "cannot give a directory to nobody");
+    }
+
+    let commands: [&[&str]; 4] = [
+        &["restore", "--no-start", "--from", from],
+        &["verify"],
+        &["recover", "--force-new-cluster", "--yes"],
+        &["rejoin", "--yes"],
+    ];
+    for command in commands {
+        beachd(&[command, &["--data-dir", data]].concat(), b"").ok();
+        for path in all_below(&dir) {
+            let file = fs::metadata(&path).unwrap();
+            assert_eq!((file.uid(), file.gid()), (NOBODY, NOBODY), "{command:?}: {path:?}");
+        }
+    }
+
+    // A link to a foreign file gives its owner no right to that file.
+    fs::remove_file(dir.join("LOCK")).unwrap();
+    std::os::unix::fs::symlink(&backup, dir.join("LOCK")).unwrap();
+    beachd(&["rejoin", "--yes", "--data-dir", data], b"").ok();
+    assert_eq!(fs::metadata(&backup).unwrap().uid(), 0);
 }

@@ -26,6 +26,7 @@
 
 use super::file_system::{error, statvfs};
 use super::held_dir::OsHeldDir;
+use super::owner;
 use crate::{DirEntry, Disk, File, HeldDir, IoResult, LockGuard, OpenMode};
 #[cfg(target_os = "linux")]
 use nix::{errno::Errno, fcntl};
@@ -158,6 +159,9 @@ impl Disk for OsDisk {
         let opened =
             if mode == OpenMode::Read { open_to_read(path) } else { with_a_descriptor(open) };
         let file = opened.map_err(|e| error("open", path, None, e))?;
+        if mode == OpenMode::CreateNew {
+            owner::give_away(parent_of(path), path);
+        }
         // A directory opens for reading and then has a length; say what is wrong here and not at
         // the first read.
         let found = file.metadata().map_err(|e| error("stat", path, None, e))?;
@@ -242,7 +246,7 @@ impl Disk for OsDisk {
         }
         self.create_dir_all(parent)?;
         match fs::DirBuilder::new().mode(self.rights).create(dir) {
-            Ok(()) => {}
+            Ok(()) => owner::give_away(parent, dir),
             // Another process has created it in the meantime.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.is_dir(dir)? => {}
             Err(e) => return Err(error("mkdir", dir, None, e)),
@@ -257,6 +261,7 @@ impl Disk for OsDisk {
     }
 
     fn lock(&self, path: &Path) -> IoResult<Box<dyn LockGuard>> {
+        let is_new = !path.exists();
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -265,6 +270,9 @@ impl Disk for OsDisk {
             .mode(self.rights & FILE_RIGHTS)
             .open(path)
             .map_err(|e| error("open", path, None, e))?;
+        if is_new {
+            owner::give_away(parent_of(path), path);
+        }
         let name = self.real_path(path);
         let process = std::process::id();
         let taken = if held().insert(name.clone(), process) == Some(process) {

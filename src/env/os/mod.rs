@@ -24,6 +24,7 @@ mod in_place;
 mod jobs;
 mod lane_limit;
 mod name_lookup;
+mod owner;
 pub mod platform;
 mod private_log;
 #[cfg(feature = "full")]
@@ -44,6 +45,7 @@ pub use home::{expand_home, path_parser};
 pub use jobs::OsJobs;
 pub use lane_limit::LaneLimit;
 pub use name_lookup::use_builtin_name_lookup;
+pub use owner::keep_owner_of;
 pub use private_log::PrivateLog;
 #[cfg(feature = "full")]
 pub use random::OsRandom;
