@@ -132,7 +132,7 @@ impl DirContents {
 
     fn remove_orphans(&self, manifest: u64, stay: &BTreeSet<u64>) {
         for path in self.orphans(manifest, stay) {
-            log::info!("open: removing an unreferenced file file={path:?}");
+            log::debug!("open: removing an unreferenced file file={path:?}");
             remove_or_warn(&*self.dir.disk, &path);
         }
     }
