@@ -83,7 +83,7 @@ func (c cluster) saveSnapshot() {
 	bytes, err := io.Copy(io.Discard, file)
 	must(err)
 	if bytes < int64(*objects)*objectBytes {
-		log.Fatalf("the snapshot has only %d bytes", bytes)
+		log.Fatalf("the etcd backup has only %d bytes", bytes)
 	}
 }
 

@@ -273,7 +273,7 @@ impl<R: Read> BackupReader<R> {
                 false => self.records.next()? == SUM && self.records.payload == sum.to_be_bytes(),
             };
             if !is_right {
-                return Err(self.records.damaged("the checksum of the tables before this byte"));
+                return Err(self.records.damaged("the checksum of the sstables before this byte"));
             }
         }
         Ok(())

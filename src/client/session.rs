@@ -196,7 +196,7 @@ impl Session<'_> {
 /// The session was evicted, and there is no new one.
 fn evicted(endpoint: String, why: &ClientError) -> ClientError {
     let message = format!(
-        "the session was evicted to make room for others, and a new session could not be registered: {why}"
+        "the session was evicted to admit others, and a new session could not be registered: {why}"
     );
     let reply = ErrorReply::new(ErrorCode::UnknownSession, Effect::NotApplied, message);
     ClientError::Refused { endpoint, reply }

@@ -444,7 +444,7 @@ fn leader(survey: &Survey) -> Option<Finding> {
 fn damage(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let Some((count, first)) = damaged(answer) else {
         let fault = answer.status.read_fault.as_deref()?;
-        let what = format!("node {node} could not read a table, which may be damaged");
+        let what = format!("node {node} could not read an sstable, which may be damaged");
         let todo = format!(
             "run beachctl --endpoints {} verify, which lists every damaged file. Then run doctor again: it tells whether the other \
              nodes can replace this copy. Until then, erase nothing on any node",
@@ -508,8 +508,8 @@ fn read_only(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let free = answer.status.disk_free_bytes.map_or("?".to_owned(), size);
     let (why, todo) = if error_texts::cannot_flush(reason) {
         (
-            "it cannot write tables",
-            "check the disk for errors, and the owner of the files. The node accepts puts again as soon as it can write tables",
+            "it cannot write sstables",
+            "check the disk for errors, and the owner of the files. The node accepts puts again as soon as it can write sstables",
         )
     } else if error_texts::lacks_inodes(reason) {
         (
@@ -711,7 +711,7 @@ fn low_disk(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
         if has_mostly_own_data(answer) { "data" } else { "the files of other programs" };
     Some(
         finding("low_disk", Level::Soon, &[node], what)
-            .seen(format!("{} free; {waits} of obsolete tables wait to be deleted", size(free)))
+            .seen(format!("{} free; {waits} of obsolete sstables wait to be deleted", size(free)))
             .todo(format!("enlarge the disk, or delete {what_else}. The node refuses puts before the disk is full")),
     )
 }
@@ -913,7 +913,7 @@ fn debt(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let sstables = or_dash(engine.levels.first().map(|level| level.tables));
     let what = format!("node {node} has a compaction backlog of {}", size(debt));
     Some(finding("debt", Level::Soon, &[node], what)
-        .seen(format!("compaction is {state}; level 0 has {sstables} tables"))
+        .seen(format!("compaction is {state}; level 0 has {sstables} sstables"))
         .todo("wait if much data was just loaded. Otherwise its disk is too slow for the write load, and writes will be delayed"))
 }
 
@@ -962,7 +962,7 @@ fn snapshots(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     } else {
         return None;
     };
-    let what = format!("node {node} retains {} of obsolete tables", size(kept));
+    let what = format!("node {node} retains {} of obsolete sstables", size(kept));
     Some(finding("snapshots", Level::Note, &[node], what).seen(seen).todo(todo))
 }
 
@@ -1092,7 +1092,7 @@ fn planned_members(survey: &Survey) -> Vec<Finding> {
             // A restored cluster refuses writes until a majority of its initial voters has joined.
             let blocks_writes = pending.as_deref() == Some("initial") && !leader.status.ready;
             let level = if blocks_writes { Level::Now } else { Level::Soon };
-            let what = format!("a member is planned at {planned_at}, but has not joined");
+            let what = format!("a member was added at {planned_at}, but has not joined");
             let todo = format!(
                 "start it on an empty data directory. If it is serving, first choose which cluster to keep, because each lacks the other's writes. Do not \
                  remove it while it runs with its own data, because that leaves two clusters. If it is permanently gone, remove it: beachctl member \

@@ -29,7 +29,7 @@ pub enum EngineError {
     /// A read at a sequence number whose versions may have been removed. Nothing was read; take a
     /// new snapshot.
     #[error(
-        "snapshot {seq} is too old: versions before {oldest_readable} may be gone; take a new snapshot"
+        "revision {seq} is too old: versions before {oldest_readable} may be gone; read a newer one"
     )]
     SnapshotTooOld {
         /// The sequence number asked for.
@@ -38,7 +38,7 @@ pub enum EngineError {
         oldest_readable: SequenceNumber,
     },
     /// A read at a sequence number that is not assigned yet. Its result could still change.
-    #[error("snapshot {seq} is in the future: the last sequence number is {last_seq}")]
+    #[error("revision {seq} is in the future: the last sequence number is {last_seq}")]
     SnapshotInFuture {
         /// The sequence number asked for.
         seq: SequenceNumber,
@@ -57,7 +57,7 @@ pub enum EngineError {
     },
     /// An sstable that the manifest lists is missing. Nothing was changed.
     #[error(
-        "{}: the table is missing, but the manifest lists it; {ADVICE}", path.display()
+        "{}: the sstable is missing, but the manifest lists it; {ADVICE}", path.display()
     )]
     MissingTable {
         /// Where it should be.
@@ -79,7 +79,7 @@ pub enum EngineError {
     },
     /// The directory contains sstables, but no `CURRENT` file. Nothing was changed.
     #[error(
-        "{}: the file is missing, but the directory contains tables ({example}, …); if the file was lost, create it \
+        "{}: the file is missing, but the directory contains sstables ({example}, …); if the file was lost, create it \
          again with the name of the newest manifest (see proto-spec/manifest.md); otherwise the directory does not \
          belong to BeachDB", path.display()
     )]

@@ -72,7 +72,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     // Only an admin may list the users, and only an admin sees all leases.
     crate::users::describe(call).await?;
     if call.view().has_other_regions {
-        let message = "the keys are split into regions, and a snapshot would contain only those \
+        let message = "the keys are split into regions, and an etcd backup would contain only those \
             of region 1; use beachctl checkpoint or beachctl backup, which save all regions";
         return Err(Status::own(Code::FailedPrecondition, message));
     }
@@ -108,7 +108,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     let file_bytes = counter.finish();
 
     let by = login::user_name(call).unwrap_or_else(|| "no login".into());
-    log::info!("snapshot: download begins revision={revision} bytes={file_bytes} by={by:?}");
+    log::info!("etcd: download begins revision={revision} bytes={file_bytes} by={by:?}");
     call.audit("snapshot", Ok(revision));
 
     let mut file = BoltWriter::new(file_bytes);
@@ -168,13 +168,13 @@ async fn add_empty_revision(call: &Call, dropped: SequenceNumber) -> Result<(), 
         not_saved(status.code, &why)
     };
     call.ask(Ask::EmptyRevision).await.map_err(explain)?;
-    log::info!("snapshot: added an empty revision after a dropped one dropped={dropped}");
+    log::info!("etcd: added an empty revision after a dropped one dropped={dropped}");
     call.catch_up().await.map_err(explain)
 }
 
 fn not_saved(code: Code, why: &str) -> Status {
-    let advice = "save the snapshot at another member, or use beachctl backup --stale";
-    Status::own(code, format!("no snapshot was saved, because {why}; {advice}"))
+    let advice = "save the etcd backup at another member, or use beachctl backup --stale";
+    Status::own(code, format!("no etcd backup was saved, because {why}; {advice}"))
 }
 
 fn revision_key((revision, position): SortKey) -> [u8; REVISION_KEY_BYTES] {

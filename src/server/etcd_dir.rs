@@ -58,7 +58,7 @@ impl fmt::Display for BelongsToEtcd {
         }
         write!(
             f,
-            "{dir} is a data directory of etcd, which beachd neither reads nor changes. Move the data to another directory with a snapshot:
+            "{dir} is a data directory of etcd, which beachd neither reads nor changes. Move the data to another directory with an etcd backup:
   etcdctl snapshot save etcd.db                              while etcd runs
   beachd restore --from etcd.db --data-dir NEW --no-start    on one member only; to keep etcd's settings, add `--` and its flags
 Then start that member with --data-dir NEW, and with all members in --initial-cluster. Start the others on empty directories,

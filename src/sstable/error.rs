@@ -51,7 +51,7 @@ pub enum TableError {
     Io(#[from] IoError),
     /// The file is not an sstable at all.
     #[error(
-        "{}: not a table: expected the magic \"BEACHSST\" at offset 0, found {found}; check the path (for logs use \
+        "{}: not an sstable: expected the magic \"BEACHSST\" at offset 0, found {found}; check the path (for logs use \
          wal_dump, for manifests manifest_dump)",
         path.display()
     )]
@@ -138,10 +138,10 @@ pub enum TableError {
     },
     /// A read that may not touch the disk ([`Fetch::MemoryOnly`](super::Fetch::MemoryOnly)) would
     /// have to: repeat it in a job. Not a failure.
-    #[error("a block of the table is not in memory, and this read may not touch the disk")]
+    #[error("a block of the sstable is not in memory, and this read may not touch the disk")]
     NotInMemory,
     /// The builder was finished without an entry: an sstable holds at least one.
-    #[error("{}: a table needs at least one entry", path.display())]
+    #[error("{}: an sstable needs at least one entry", path.display())]
     Empty {
         /// The file being built.
         path: PathBuf,

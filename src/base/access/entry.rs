@@ -67,7 +67,7 @@ impl fmt::Display for AccessEntry {
             Self::Change(change) => change.fmt(f),
             Self::Roster(change) => change.fmt(f),
             Self::TokenUse(TokenUse { user, used_s, .. }) => {
-                write!(f, "a login token of {user} is used at {used_s}")
+                write!(f, "a login of {user} is used at {used_s}")
             }
         }
     }

@@ -27,13 +27,11 @@ pub enum TxnRefusal {
     NoKey,
     /// A read names a snapshot below this one.
     #[error(
-        "the transaction reads a snapshot below sequence number {0}, where the history begins; nothing was changed"
+        "the transaction reads below sequence number {0}, where the history begins; nothing was changed"
     )]
     SnapshotTooOld(SequenceNumber),
     /// A read names a snapshot above this one.
-    #[error(
-        "the transaction reads a snapshot above the last sequence number, {0}; nothing was changed"
-    )]
+    #[error("the transaction reads above the last sequence number, {0}; nothing was changed")]
     SnapshotTooNew(SequenceNumber),
     /// A put names a lease without an owner, and the user may not write all keys of this lease.
     #[error("lease {0} has keys that the user may not write; nothing was changed")]

@@ -35,7 +35,7 @@ impl Regions {
                     Some(_) if named == SequenceNumber::ZERO => named,
                     Some(_) => {
                         return Err(cross_region(
-                            "a snapshot belongs to one region, but the scan continues in another",
+                            "a revision belongs to one region, but the scan continues in another",
                         ));
                     }
                 };

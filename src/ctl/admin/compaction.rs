@@ -74,7 +74,7 @@ fn reclaim(session: &Session, endpoint: &str, request: &AdminRequest<'_>) -> Res
     let freed = before.saturating_sub(after);
     answer["endpoint"] = endpoint.into();
     answer["freed_bytes"] = freed.into();
-    let text = format!("OK {endpoint} freed {}; its tables take {}", size(freed), size(after));
+    let text = format!("OK {endpoint} freed {}; its sstables take {}", size(freed), size(after));
     session.out.line(&text, &answer)?;
     Ok(freed)
 }

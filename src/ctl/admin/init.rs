@@ -49,10 +49,10 @@ pub(crate) fn run(session: &Session, args: &Init) -> Result<(), Failure> {
         reply.state == "serving" && reply.voters.iter().eq(nodes.members.keys())
     });
     let replies = replies.map_err(|why| {
-        Failure::Partial(format!("{why}; the cluster may be founded, so repeat this command"))
+        Failure::Partial(format!("{why}; the cluster may be formed, so repeat this command"))
     })?;
     let (uid, members) = (ClusterUid(replies[0].uid).to_string(), replies.len());
-    let verb = if is_new { "is founded" } else { "already existed" };
+    let verb = if is_new { "is formed" } else { "already existed" };
     let document = json!({"uid": uid, "members": members, "founded": is_new});
     Ok(session.out.line(&format!("OK cluster {uid} {verb}; voters: {members}"), &document)?)
 }

@@ -171,14 +171,14 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
         add_number(&mut answer, &status);
         if args.no_wait {
             let text = format!(
-                "OK node {node} is checking {total} bytes of tables, and its log; beachctl status shows its progress"
+                "OK node {node} is checking {total} bytes of sstables, and its log; beachctl status shows its progress"
             );
             return Ok(session.out.line(&text, &answer)?);
         }
         if verify.done {
             if damaged == 0 {
                 let text = format!(
-                    "OK node {node}: {tables} tables, {segments} log segments, {bytes} bytes, no damage"
+                    "OK node {node}: {tables} sstables, {segments} log segments, {bytes} bytes, no damage"
                 );
                 return Ok(session.out.line(&text, &answer)?);
             }
@@ -194,7 +194,7 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
         }
         if printed_at.elapsed() >= PROGRESS_INTERVAL {
             printed_at = Instant::now();
-            eprintln!("beachctl: {bytes} bytes checked so far; the tables have {total} bytes");
+            eprintln!("beachctl: {bytes} bytes checked so far; the sstables have {total} bytes");
         }
         std::thread::sleep(PAUSE);
     }

@@ -62,8 +62,8 @@ pub fn run(session: &mut Session, args: &Export) -> Result<(), Failure> {
         eprintln!("beachctl: a stale export cannot see leases, so import will need --drop-leases");
     }
     let source = match entries.has_one_snapshot() {
-        true => format!("at snapshot {}", entries.snapshot()),
-        false => format!("from {} regions, each at its own snapshot", entries.snapshots().len()),
+        true => format!("at revision {}", entries.snapshot()),
+        false => format!("from {} regions, each at its own revision", entries.snapshots().len()),
     };
     if let Some(staleness) = entries.staleness() {
         print_staleness(session, staleness)?;

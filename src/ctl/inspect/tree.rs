@@ -66,7 +66,7 @@ fn levels(engine: &Engine) -> String {
         // Even, so that all have the same middle.
         _ => ((log2(bytes) / most * WIDTH as f64) as usize).max(2) / 2 * 2,
     };
-    let head = ["", "", "TABLES", "BYTES", "TARGET", "SCORE"].map(str::to_owned).to_vec();
+    let head = ["", "", "SSTABLES", "BYTES", "TARGET", "SCORE"].map(str::to_owned).to_vec();
 
     let mut rows = vec![
         head,
@@ -116,7 +116,7 @@ fn compaction(engine: &Engine) -> String {
             // `merged_bytes` counts keys and values, which may exceed the compressed sstables.
             let done = running.merged_bytes.min(bytes);
             format!(
-                "{state}: level {} to {} ({}), {} tables, {}, {} merged",
+                "{state}: level {} to {} ({}), {} sstables, {}, {} merged",
                 running.level,
                 running.output,
                 or_dash(running.reason.as_ref()).replace('_', " "),
@@ -132,7 +132,7 @@ fn compaction(engine: &Engine) -> String {
 fn write_amp(engine: &Engine) -> String {
     let users = or_dash(engine.user_bytes.map(size));
     format!(
-        "{}: table bytes written for each byte from clients ({users}); the log adds one more",
+        "{}: sstable bytes written for each byte from clients ({users}); the log adds one more",
         ratio(engine.write_amp)
     )
 }
@@ -140,12 +140,12 @@ fn write_amp(engine: &Engine) -> String {
 fn read_amp(engine: &Engine) -> String {
     let tables = ratio(engine.read_amp);
     let runs = or_dash(engine.sorted_runs);
-    format!("{tables} tables read per get, {runs} sorted runs merged per scan")
+    format!("{tables} sstables read per get, {runs} sorted runs merged per scan")
 }
 
 fn space_amp(engine: &Engine) -> String {
     format!(
-        "{}: bytes on disk for each byte in the last level; {} in obsolete tables",
+        "{}: bytes on disk for each byte in the last level; {} in obsolete sstables",
         ratio(engine.space_amp),
         or_dash(engine.obsolete_bytes.map(size)),
     )
@@ -159,7 +159,7 @@ pub(super) fn contents(space: beachdb_base::usage::Space) -> String {
 fn filters(lookups: &Lookups) -> String {
     let Lookups { filtered, false_positives: passed, .. } = *lookups;
     format!(
-        "{filtered} table reads avoided; {passed} false positives ({})",
+        "{filtered} sstable reads avoided; {passed} false positives ({})",
         percent(passed, filtered + passed),
     )
 }
@@ -203,7 +203,7 @@ fn history(engine: &Engine) -> String {
     if all.is_empty() {
         return String::new();
     }
-    let head = ["LAST", "WHY", "TABLES", "READ", "WRITTEN", "MS"].map(str::to_owned).to_vec();
+    let head = ["LAST", "WHY", "SSTABLES", "READ", "WRITTEN", "MS"].map(str::to_owned).to_vec();
     let mut rows = vec![head];
     for work in &all[all.len().saturating_sub(HISTORY)..] {
         let Work { level, output, inputs, outputs, .. } = work;

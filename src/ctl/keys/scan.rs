@@ -196,7 +196,7 @@ fn print(session: &mut Session, mut options: ScanOptions, how: &Listing) -> Resu
     }
     if let Some(more) = more.filter(|_| !json_lines).map(readable::for_stderr) {
         let direction = if how.reverse { format!("before {more}") } else { format!("from {more}") };
-        let at = snapshot.map_or_else(String::new, |snapshot| format!(" (snapshot {snapshot})"));
+        let at = snapshot.map_or_else(String::new, |snapshot| format!(" (revision {snapshot})"));
         let seen = if how.count { "counted" } else { "shown" };
         eprintln!(
             "beachctl: {count} entries {seen}, which is the limit; there may be more {direction}{at}"

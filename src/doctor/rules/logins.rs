@@ -24,6 +24,6 @@ pub(super) fn locked_out_of_etcd(survey: &Survey) -> Option<Finding> {
     }
     let what = "some users would be unable to log in after a move back to etcd";
     Some(finding("etcd_logins", Level::Note, &[], what).seen(seen).todo(
-        "if you plan to move back, set their passwords with etcdctl user passwd, then save a new snapshot",
+        "if you plan to move back, set their passwords with etcdctl user passwd, then save a new etcd backup",
     ))
 }

@@ -9,7 +9,7 @@ use beachdb_base::new_history::NewHistory;
 pub(super) fn out_of_service(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let state = answer.status.state.as_deref()?;
     let (rule, what) = match state {
-        "conflict" => ("conflict", "has founded a second cluster"),
+        "conflict" => ("conflict", "has formed a second cluster"),
         "removed" => ("removed", "was removed from its cluster"),
         _ => return None,
     };
@@ -22,13 +22,13 @@ pub(super) fn out_of_service(_: &Survey, node: u64, answer: &Answer) -> Option<F
 pub(super) fn revisions_ahead(survey: &Survey) -> Option<Finding> {
     let status = &survey.best()?.status;
     let lead = status.last_seq?.checked_sub(NewHistory::clock_at(status.wall_ms?))?;
-    let what = "the revisions are ahead of the revision clock, which a restore follows";
+    let what = "the revisions are ahead of the time of day, from which a restore continues them";
     let todo = format!(
         "check this node's time of day. If you restore a backup now, pass --bump-revision {lead} or more"
     );
     Some(
         finding("revisions_ahead", Level::Note, &[], what)
-            .seen(format!("the lead is {lead} revisions"))
+            .seen(format!("they are {lead} revisions ahead"))
             .todo(todo),
     )
 }

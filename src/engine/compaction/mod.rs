@@ -365,7 +365,7 @@ impl Compaction {
                 // The edit contradicts the state, because of a bug or an inconsistent level.
                 // Discard the compaction, so that it cannot corrupt the tree.
                 log::error!(
-                    "compaction: not installed, its input tables are not compacted until the next start reason={why:?}"
+                    "compaction: not installed, its input sstables are not compacted until the next start reason={why:?}"
                 );
                 self.picker.exclude(&ready.pick, &why);
                 ready.discard(cx);

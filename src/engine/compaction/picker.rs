@@ -319,7 +319,7 @@ impl Picker {
             && let Some(manual) = &mut self.manual
         {
             let first = pick.upper.iter().map(|t| &t.meta.smallest_key).min();
-            manual.return_to(first.expect("a pick has tables"));
+            manual.return_to(first.expect("a pick has sstables"));
         }
     }
 
@@ -380,7 +380,7 @@ impl Picker {
         };
 
         log::error!(
-            "compaction: failed and changed nothing, its input tables are not compacted for now, verify the database \
+            "compaction: failed and changed nothing, its input sstables are not compacted for now, verify the database \
              and restore it from a checkpoint, or run beachctl doctor for a member of a cluster tables={} \
              left_alone={:?} level={} into={} error={:?}",
             numbers.len(),

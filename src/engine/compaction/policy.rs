@@ -701,8 +701,8 @@ impl View<'_> {
 
     /// The readable sstables that may hide versions in the inputs of `pick`, as runs sorted by key.
     pub(super) fn newer_than(&self, pick: &Pick) -> Vec<Tables> {
-        let from = pick.inputs().map(|t| &t.meta.smallest_key).min().expect("a pick has tables");
-        let to = pick.inputs().map(|t| &t.meta.largest_key).max().expect("a pick has tables");
+        let from = pick.inputs().map(|t| &t.meta.smallest_key).min().expect("a pick has sstables");
+        let to = pick.inputs().map(|t| &t.meta.largest_key).max().expect("a pick has sstables");
         let may_hide = |sstable: &&Arc<LiveTable>| {
             let meta = &sstable.meta;
             meta.smallest_key <= *to

@@ -420,7 +420,7 @@ impl Inner {
             self.check_open()?;
             if waits && !busy {
                 let reason =
-                    "no table can be written at the moment, and the compaction will be retried"
+                    "no sstable can be written at the moment, and the compaction will be retried"
                         .into();
                 return Err(DbError::NoSpace { reason, effect: Effect::NotApplied });
             }

@@ -329,7 +329,7 @@ fn decode_sstable_with<'a>(
         && sstable.deletes <= sstable.entries
         && sstable.entries > 0;
     if !ordered {
-        let expected = "a table with entries, and with key and sequence number ranges in order";
+        let expected = "an sstable with entries, and with key and sequence number ranges in order";
         return Err(EditFault::Bad { offset: start, expected });
     }
     Ok(sstable)

@@ -157,7 +157,7 @@ impl State {
                 Ok(())
             }
             _ => Err(format!(
-                "the edit removes table {number:016x} from level {level}, which does not contain it"
+                "the edit removes sstable {number:016x} from level {level}, which does not contain it"
             )),
         }
     }
@@ -166,14 +166,14 @@ impl State {
         let number = sstable.number;
         if number >= self.next_file {
             return Err(format!(
-                "table {number:016x} is not below the next file number {:016x}",
+                "sstable {number:016x} is not below the next file number {:016x}",
                 self.next_file
             ));
         }
         let seq = sstable.largest_seq.max(sstable.cleared_to);
         if seq > self.last_seq.0 {
             return Err(format!(
-                "table {number:016x} contains sequence number {seq}, but the last one is {}",
+                "sstable {number:016x} contains sequence number {seq}, but the last one is {}",
                 self.last_seq
             ));
         }
@@ -182,7 +182,7 @@ impl State {
             self.add_sorted(&sstable)?;
         }
         if self.tables.insert(number, sstable).is_some() {
-            return Err(format!("table {number:016x} is added twice"));
+            return Err(format!("sstable {number:016x} is added twice"));
         }
         Ok(())
     }
@@ -191,7 +191,7 @@ impl State {
     fn add_sorted(&mut self, sstable: &Arc<TableMeta>) -> Result<(), String> {
         let TableMeta { level, number, .. } = **sstable;
         let Some(sstables) = self.sorted.get_mut(usize::from(level)) else {
-            return Err(format!("table {number:016x} has the unknown level {level}"));
+            return Err(format!("sstable {number:016x} has the unknown level {level}"));
         };
         let at = ByFirstKey(Arc::clone(sstable));
         let before = sstables.range(..=&at).next_back();
@@ -200,7 +200,7 @@ impl State {
         let after = after.filter(|other| other.0.smallest_key <= sstable.largest_key);
         if let Some(other) = before.or(after) {
             return Err(format!(
-                "tables {number:016x} and {:016x} of level {level} overlap",
+                "sstables {number:016x} and {:016x} of level {level} overlap",
                 other.0.number
             ));
         }

@@ -437,7 +437,7 @@ fn a_table_that_cannot_be_created_or_read_back_is_built_again() {
         rig.write(&[("a", Some("1"))]);
         fail_once(&rig.sim.disk, op, ".sst", FailKind::Eio);
         assert!(rig.flush().is_empty(), "{op:?}");
-        assert!(rig.engine.read_only_reason().unwrap().contains("no table can be built"));
+        assert!(rig.engine.read_only_reason().unwrap().contains("no sstable can be built"));
         rig.pass_time(RETRY_NS);
         assert_eq!(rig.settle(), [LogIndex(1)], "{op:?}");
         assert_eq!((rig.engine.read_only_reason(), rig.sstable_files().len()), (None, 1), "{op:?}");

@@ -50,7 +50,7 @@ pub(crate) struct BoltReader<'a, S: ?Sized> {
 }
 
 fn damaged(what: impl std::fmt::Display) -> String {
-    format!("the snapshot is damaged: {what}; make a new one")
+    format!("the etcd backup is damaged: {what}; make a new one")
 }
 
 /// The little-endian number of `N` bytes at `at`.

@@ -59,7 +59,7 @@ const fn refused(harmless: &'static [&'static str], advice: &'static str) -> Rul
 
 const NO_DISCOVERY: Rule = refused(&[], "list the members in --initial-cluster");
 const ONLY_V3: &str = "only version 3 of the API is served, so clients of version 2 fail";
-const OWN_TOKENS: &str = "BeachDB issues its own login tokens, which work on every node and expire \
+const OWN_TOKENS: &str = "BeachDB issues its own logins, which work on every node and expire \
     after about an hour without use; it accepts no JWT";
 const NO_QUOTA: &str =
     "BeachDB has no quota, and its data can fill the disk; limit the volume instead";

@@ -183,7 +183,7 @@ impl StoredAccess {
         }
         if stored.is_enabled && !locked_out.is_empty() {
             log::warn!(
-                "snapshot: some users would be unable to log in to etcd; before a move back, run etcdctl user passwd for each of them users={:?}",
+                "etcd: some users would be unable to log in to etcd; before a move back, run etcdctl user passwd for each of them users={:?}",
                 locked_out.join(",")
             );
         }

@@ -51,7 +51,7 @@ pub fn is_snapshot(first_bytes: &[u8]) -> bool {
 }
 
 fn decode<M: Message + Default>(what: &str, value: &[u8]) -> Result<M, String> {
-    M::decode(value).map_err(|error| format!("the snapshot has an invalid {what}: {error}"))
+    M::decode(value).map_err(|error| format!("the etcd backup has an invalid {what}: {error}"))
 }
 
 /// Reads a revision, its position, and whether it is a delete.
@@ -63,7 +63,7 @@ fn parse_revision(key: &[u8]) -> Result<(SequenceNumber, u32, bool), String> {
         let position = u64::from_be_bytes(*position).try_into().unwrap_or(u32::MAX);
         matches!(mark, b"" | b"t").then_some((SequenceNumber(revision), position, mark == b"t"))
     };
-    parse().ok_or_else(|| "the snapshot has an invalid revision".to_owned())
+    parse().ok_or_else(|| "the etcd backup has an invalid revision".to_owned())
 }
 
 impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
@@ -72,7 +72,7 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
         let len = source.bytes();
         if len % SECTOR_BYTES != SHA256_OUTPUT_LEN as u64 {
             return Err(
-                "the snapshot is truncated, or it is a copy of etcd's file `db`, which has no \
+                "the etcd backup is truncated, or it is a copy of etcd's file `db`, which has no \
                         checksum; make a new one with etcdctl snapshot save, or restore such a copy \
                         with --skip-hash-check"
                     .into(),
@@ -90,7 +90,7 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
         source.read_at(len, &mut stored)?;
         if hash.finish().as_ref() != stored {
             return Err(
-                "the snapshot is damaged or truncated: its SHA-256 does not match; make a \
+                "the etcd backup is damaged or truncated: its SHA-256 does not match; make a \
                         new one"
                     .into(),
             );
@@ -171,7 +171,7 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
         if let Some((key, why)) = unfit.pop_first() {
             let key = quote(&key);
             return Err(
-                format!("key {key} {why}; delete it in etcd, and make a new snapshot").into()
+                format!("key {key} {why}; delete it in etcd, and make a new etcd backup").into()
             );
         }
         Ok(floor..=last)
@@ -262,7 +262,7 @@ fn change(
     let is_valid = (1..=filed_at.0 as i64).contains(&revision)
         && (is_delete || version >= 1 && (1..=revision).contains(&create_revision));
     if !is_valid {
-        return Err(format!("the snapshot has invalid revisions for key {}", quote(&key)));
+        return Err(format!("the etcd backup has invalid revisions for key {}", quote(&key)));
     }
     let revision = SequenceNumber(revision as u64);
     let created = SequenceNumber(create_revision as u64);

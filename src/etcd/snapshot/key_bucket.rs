@@ -80,7 +80,7 @@ impl<'a> KeyBucket<'a> {
                 runs.reduce(max_bytes).await.map(|bytes| (Sorted::Spilled(runs), bytes))
             };
             async { reduce(spilled?).await }.await.unwrap_or_else(|Status { message, .. }| {
-                log::warn!("snapshot: sorting by repeated scans, which is slow reason={message:?}");
+                log::warn!("etcd: sorting by repeated scans, which is slow reason={message:?}");
                 (Sorted::ByScans, max_bytes)
             })
         };

@@ -46,7 +46,7 @@ impl OwnLogins {
             return Ok(());
         }
         Err(format!(
-            "the logins in the snapshot do not have format version {VERSION}; restore it with the \
+            "the logins in the etcd backup do not have format version {VERSION}; restore it with the \
              version of BeachDB that saved it, or a later one"
         ))
     }

@@ -92,9 +92,9 @@ impl<'a> PinnedKeys<'a> {
 
     fn dropped(&self) -> Status {
         let message = format!(
-            "the snapshot is incomplete, because the node has dropped revision {}: its disk is \
+            "the etcd backup is incomplete, because the node has dropped revision {}: its disk is \
              nearly full, it has too many paged reads, it has received the leader's data, or the \
-             download took over an hour; save a new snapshot, or use beachctl backup",
+             download took over an hour; save a new one, or use beachctl backup",
             self.revision
         );
         Status::own(Status::COMPACTED.code, message)

@@ -128,7 +128,7 @@ fn yield_to(cx: &mut Context, claim: Claim) {
         log::error!("cluster: stopped serving because of a conflict reason={reason:?}");
     } else {
         log::warn!(
-            "cluster: an existing cluster has this node as a member, so it founds no new one \
+            "cluster: an existing cluster has this node as a member, so it forms no new one \
              uid={} what_helps={:?}",
             claim.by,
             barrier::replacement(&cx.replica, claim)

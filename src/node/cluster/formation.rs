@@ -278,7 +278,7 @@ impl Formation {
     ) {
         if members.voter_count() == 1 {
             log::info!(
-                "cluster: founded a cluster of one, no other cluster has claimed this node uid={cluster}"
+                "cluster: formed a cluster of one, no other cluster has this node as a member uid={cluster}"
             );
         } else {
             // A node that was started on the wrong directory also gets here.

@@ -11,7 +11,7 @@ use beachdb_base::{Member, MemberRole, NodeId, ReplicaId};
 use std::fmt::Write;
 
 const LISTENING: &str =
-    "listening for the members of an existing cluster before it founds a new one";
+    "listening for the members of an existing cluster before it forms a new one";
 
 /// What a node without members waits for, and what to do about it; `None` when it knows its
 /// members.
@@ -28,7 +28,7 @@ pub(crate) fn waits_to_belong(cx: &Context) -> Option<String> {
     if let Some(claim) = cx.replica.lifecycle().claim() {
         return Some(format!(
             "this node is member {} of an existing cluster, uid {}, but {} has no data. If its \
-             old data still exists, start it on that directory. Otherwise {}. To found a new \
+             old data still exists, start it on that directory. Otherwise {}. To form a new \
              cluster instead, stop the old members, and start this node on an empty directory",
             claim.member,
             claim.by,
@@ -100,7 +100,7 @@ fn waits_with_seed(cx: &Context, hash: u64) -> String {
     missing.retain(|(node, _)| !cx.replica.peers().linked().contains_key(node));
     format!(
         "this node has imported data with the hash {hash:016x}, and waits for a majority of its \
-         members with the same data. Restore the same snapshot with the same member list on each \
+         members with the same data. Restore the same etcd backup with the same member list on each \
          of them. To join a cluster that still runs, remove this member and add it again{}",
         why_not_reached(cx, &missing)
     )

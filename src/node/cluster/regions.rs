@@ -59,7 +59,9 @@ impl Hosting {
         if let Some(why) = &neighbors.shortage
             && !neighbors.hosted.contains(&region)
         {
-            return Err(refusal(format!("node {node_id} has no room for another region: {why}")));
+            return Err(refusal(format!(
+                "node {node_id} has no capacity for another region: {why}"
+            )));
         }
         // The seed differs at every start, and the time differs for every request.
         let seed = [cx.replica.config().seed, cx.now.0, region.0].map(u64::to_be_bytes);

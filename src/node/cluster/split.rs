@@ -88,7 +88,7 @@ async fn check_data(ticket: Ticket, key: Vec<u8>, leads: bool) -> Result<(), Ref
     });
     tasks::job(Lane::Maintenance, probe).await.map_err(|error| {
         refusal(format!(
-            "node {node} cannot link its tables into the directory of a new region ({error}); \
+            "node {node} cannot link its sstables into the directory of a new region ({error}); \
              engine/ and regions/ must be on one file system with free space"
         ))
     })?;
@@ -338,7 +338,7 @@ fn check_node(cx: &Context, key: &[u8]) -> Result<(), Refusal> {
         )));
     }
     match cx.replica.read_only_reason().or_else(|| cx.replica.neighbors.shortage.clone()) {
-        Some(why) => Err(refusal(format!("node {node} has no room for another region: {why}"))),
+        Some(why) => Err(refusal(format!("node {node} has no capacity for another region: {why}"))),
         None => Ok(()),
     }
 }

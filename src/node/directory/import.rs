@@ -152,7 +152,7 @@ pub(super) fn add_leases(
         let attachment = leases.attach(lease, key).ok_or_else(|| {
             refuse(format!(
                 "lease {:x} has more than {MAX_LEASE_KEYS} keys, or more than \
-                 {MAX_LEASE_KEY_BYTES} bytes of keys; revoke it, and make a new snapshot",
+                 {MAX_LEASE_KEY_BYTES} bytes of keys; revoke it, and make a new etcd backup",
                 lease.0
             ))
         })?;

@@ -434,7 +434,7 @@ impl Node {
         // 7. Build the node, which keeps the lock.
         let tables = engine.stats().tables;
         let mut lines = vec![
-            format!("engine: {tables} tables, applied entry {index} of term {term}"),
+            format!("engine: {tables} sstables, applied entry {index} of term {term}"),
             format!("raft log: {}", recovery.report),
         ];
         if recovery.memberships.last().is_some_and(|(_, members)| members.is_empty()) {

@@ -148,7 +148,7 @@ impl RestoreOptions {
 
     /// Refuses the options that a backup or a checkpoint does not support.
     pub(super) fn check_for_backup(&self, from: &Path) -> Result<(), RestoreError> {
-        let why = "--keep-revision is only for a snapshot of etcd, because the cluster may have \
+        let why = "--keep-revision is only for an etcd backup, because the cluster may have \
                    used later revisions since this backup";
         if self.keeps_revision { Err(RestoreError::of_source(from, why)) } else { Ok(()) }
     }

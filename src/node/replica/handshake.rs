@@ -3,7 +3,7 @@
 //!
 //! | The sender of HELLO | Reply |
 //! |---|---|
-//! | wants to add this node, which is about to found a cluster | `WRONG_CLUSTER` |
+//! | wants to add this node, which is about to form a cluster | `WRONG_CLUSTER` |
 //! | was restored with this node in its list, but this node serves | `CONDITION_FAILED` |
 //! | has no version in common with this node | `BAD_VERSION` |
 //! | has a different cluster name, or the same name and a different uid | `WRONG_CLUSTER` |
@@ -259,7 +259,7 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
         .and_then(|()| check_hello(me, node, hello))
         .and_then(|()| check_history(me, node, hello, extensions));
 
-    // An accepted claim matters only to a node that is about to found a cluster.
+    // An accepted claim matters only to a node that is about to form a cluster.
     if let (Some(own), Some(other)) = (me.expectations.token(), extensions.token)
         && answer.is_ok()
         && node.state != NodeState::Blank
@@ -430,7 +430,7 @@ fn check_call(me: &Me, node: &Receiver, hello: &PeerHello, call: Call) -> Result
         Call::Invitation if node.state == NodeState::Blank => refuse(
             ErrorCode::WrongCluster,
             format!(
-                "node {} is about to found a cluster of its own; to add it, start it on an empty \
+                "node {} is about to form a cluster of its own; to add it, start it on an empty \
                  directory with --join, or with --initial-cluster-state existing",
                 me.replica.node
             ),
@@ -506,7 +506,7 @@ fn check_hello(me: &Me, node: &Receiver, hello: &PeerHello) -> Result<(), ErrorR
             format!(
                 "node {own} and the connecting node, node {other}, were started with different \
                  nodes in --initial-cluster: here {}; give every node the same list. After etcdutl \
-                 snapshot restore, all also need the same snapshot",
+                 snapshot restore, all also need the same etcd backup",
                 listed.join(", ")
             ),
         );

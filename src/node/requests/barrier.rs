@@ -89,7 +89,7 @@ pub(crate) fn reason(replica: &Replica) -> Option<String> {
         _ if let Some(address) = replica.lifecycle().listed_rival() => format!(
             "this restored cluster waits, because the listed node at {address} serves another \
              cluster with the same name. Stop the obsolete cluster's nodes. If the \
-             address is mistyped, remove its planned member instead"
+             address is mistyped, remove that member instead"
         ),
         _ => awaited_voters(replica),
     })
@@ -134,7 +134,7 @@ fn conflict_advice(replica: &Replica) -> String {
         );
     }
 
-    let founded = "this node has founded a cluster on an empty directory";
+    let founded = "this node has formed a cluster on an empty directory";
     if member == NodeId::ZERO {
         return format!(
             "{founded}, but a restored cluster waits for it, uid {by}. {stop} Run {rejoin}, and \

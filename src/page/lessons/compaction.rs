@@ -29,7 +29,7 @@ fn fill(store: &mut Store) -> SequenceNumber {
     store.delete("gull");
     store.flush();
     assert_eq!(snapshot.0, 7);
-    store.say(&["crab", "gull"], "A reader takes a snapshot at sequence number 7. The client then overwrites crab again, and deletes gull. Three live keys now need nine versions.");
+    store.say(&["crab", "gull"], "A reader pins revision 7. The client then overwrites crab again, and deletes gull. Three live keys now need nine versions.");
     snapshot
 }
 
@@ -49,9 +49,9 @@ fn merge(store: &mut Store, snapshot: SequenceNumber) {
     store.show(&picture, "A job merges the inputs into a new file. It drops crab@1 and eel@2, which no reader can see. It also drops the tombstone eel@7, because no deeper level can have a version to hide.");
 
     let [crab, gull] = ["crab", "gull"].map(|key| store.get(key, Some(snapshot)).expect("a value"));
-    picture.result = Some(format!("at the snapshot: get crab → {crab} · get gull → {gull}"));
+    picture.result = Some(format!("at revision 7: get crab → {crab} · get gull → {gull}"));
     picture.highlight(&["crab", "gull"]);
-    store.show(&picture, "The job keeps crab@5 and gull@3, because the snapshot still reads them. It must then keep the tombstone gull@9 too, or gull would reappear for all other readers.");
+    store.show(&picture, "The job keeps crab@5 and gull@3, because the reader still reads them. It must then keep the tombstone gull@9 too, or gull would reappear for all other readers.");
 
     store.run_jobs();
     assert_eq!(store.picture().levels(), [None, None, None, Some(6)]);
@@ -67,7 +67,7 @@ fn release(store: &mut Store, snapshot: SequenceNumber) {
     assert!(store.engine.start_compaction() && store.run_jobs());
     let mut picture = store.picture();
     assert_eq!(picture.mark_dropped(), ["crab@5", "gull@3", "gull@9"]);
-    store.show(&picture, "The reader releases its snapshot, so the policy picks the sstable again. This compaction drops crab@5, gull@3, and the last tombstone.");
+    store.show(&picture, "The reader releases its revision, so the policy picks the sstable again. This compaction drops crab@5, gull@3, and the last tombstone.");
 
     store.settle();
     let stats = store.engine.stats();

@@ -32,7 +32,7 @@ export const EXPLANATIONS = {
   "pre-candidate": "A node that hears no leader, and asks for pre-votes before it starts an election.",
   "candidate": "A node that has started a new term, and asks for votes.",
   "learner": "A node that stores the leader's entries, but does not vote.",
-  "blank": "The node has no data, and listens for its old cluster before it founds a new one.",
+  "blank": "The node has no data, and listens for its old cluster before it forms a new one.",
   "forming": "The node has no data, and waits for the other nodes to form a cluster.",
   "joining": "The node waits until a cluster has added it.",
   "restored": "The node was restored from a backup, and waits for a majority of the voters.",

@@ -61,7 +61,7 @@ pub(crate) const TOPICS: [Topic; 18] = [
         word: "MGET",
         alias: "",
         usage: "MGET key...",
-        brief: "read several keys from one snapshot",
+        brief: "read several keys at one revision",
         more: "Returns one line for each key, in the same order, then END.",
         example: (
             "MGET beach tide",

@@ -24,7 +24,7 @@ pub fn action(command: &Command<'_>, kinds: &[Access]) -> Option<Request> {
             // The server records tokens by itself, and the login has its own line.
             Ok(AccessEntry::TokenUse(_)) if command.user == Some(SERVER_USER) => None,
             Ok(AccessEntry::TokenUse(token)) => {
-                Some(Request::new("access", format!("store a login token of {}", token.user)))
+                Some(Request::new("access", format!("store a login of {}", token.user)))
             }
             Err(_) => Some(Request::new("access", "an invalid change")),
         },

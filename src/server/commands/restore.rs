@@ -48,7 +48,7 @@ use std::path::{Path, PathBuf};
     arg = Arg::new("at").long("at").value_name("REVISION").value_parser(parse_moment)
         .display_order(0).help("Rewind the keys to this revision in the history, or to a time such as 2026-03-01T02:00Z or '10m ago'"),
     arg = Arg::new("keep-revision").long("keep-revision").action(ArgAction::SetTrue).conflicts_with("at")
-        .display_order(0).help("For a snapshot of etcd whose writers have stopped: keep the history, so that watches continue"),
+        .display_order(0).help("For an etcd backup whose writers have stopped: keep the history, so that watches continue"),
     arg = Arg::new("bump-revision").long("bump-revision").value_name("COUNT").conflicts_with("keep-revision")
         .value_parser(clap::value_parser!(u64).range(..NewHistory::MAX_BASE.0))
         .display_order(0).help("Skip this many extra revisions. Use it if beachctl doctor or an earlier restore has recommended it"),
@@ -123,7 +123,7 @@ pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
 
 /// The arguments of `beachd verify`.
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
-#[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file, archive, or snapshot of etcd; or a directory, as with --data-dir. Pass - to read a backup from stdin"))]
+#[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file, archive, or etcd backup; or a directory, as with --data-dir. Pass - to read a backup from stdin"))]
 #[command(after_help = "\
 Examples:
   beachd verify monday.backup                     a file of beachctl backup, or of etcdctl snapshot save
@@ -287,7 +287,7 @@ fn report_file(restore: &Restore, source: &str, out: &mut dyn Write) -> io::Resu
     let revision = match (at, options.keeps_revision) {
         (Some(at), _) => format!("The keys are those of revision {at}. The revision jumps"),
         (None, true) => "The revision and the history continue".to_owned(),
-        (None, false) => "The revision jumps, and older ones count as compacted".to_owned(),
+        (None, false) => "The revision jumps, and older ones count as trimmed".to_owned(),
     };
     let others = match options.planned_voters.is_empty() {
         true => {
@@ -406,9 +406,9 @@ fn report_checkpoint(
     let steps = steps_after_start(region, options);
     writeln!(
         out,
-        "Checked {from}: {} tables, {} bytes, no damage.
+        "Checked {from}: {} sstables, {} bytes, no damage.
 The checkpoint is from node {} of cluster {} and ends at entry {index} and sequence number {seq}.
-{dir} now belongs to node {node}, the only member of the new cluster {cluster}, uid {}. Linked tables: {linked}. Copied bytes: \
+{dir} now belongs to node {node}, the only member of the new cluster {cluster}, uid {}. Linked sstables: {linked}. Copied bytes: \
          {copied_bytes}.
 {warning}
 Next:
@@ -467,7 +467,7 @@ pub fn verify(args: &VerifyArgs, env: &Env, out: &mut dyn Write) -> Result<(), B
     };
     writeln!(
         out,
-        "{} is {what}: {} tables, {} log segments, {} bytes, no damage",
+        "{} is {what}: {} sstables, {} log segments, {} bytes, no damage",
         dir.display(),
         report.tables,
         report.segments,

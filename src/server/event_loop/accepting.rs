@@ -242,7 +242,7 @@ impl Acceptor {
             cx.counters.refused += 1;
             if cx.hit(limit, address) {
                 log::warn!(
-                    "clients: closed a connection with an incomplete TLS handshake to make room for a new one client={address}"
+                    "clients: closed a connection with an incomplete TLS handshake to admit a new one client={address}"
                 );
             }
             clients.close(cx, key, CloseReason::Failed);
@@ -250,7 +250,7 @@ impl Acceptor {
             cx.counters.timeouts += 1;
             if cx.hit(limit, address) {
                 log::info!(
-                    "clients: closed an idle connection to make room for a new one client={address}"
+                    "clients: closed an idle connection to admit a new one client={address}"
                 );
             }
             evict_idle(cx, clients, key);

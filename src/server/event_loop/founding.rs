@@ -78,7 +78,7 @@ fn take_number(cx: &mut Context, number: NodeId) -> Result<(), End> {
     if let Err(error) = node.renumber(number) {
         return Err(End::Failed(OpenError::from(error).into()));
     }
-    log::info!("cluster: restarting with the number that the leader has planned node={number}");
+    log::info!("cluster: restarting with the number that the leader has chosen node={number}");
     Err(End::Reopen)
 }
 

@@ -156,7 +156,7 @@ impl Handshakes {
         let Some(key) = self.stalled(cx.now, clients) else { return false };
         if cx.hit(Limit::Handshake, clients[key].caller.address) {
             log::warn!(
-                "clients: closed a stalled TLS handshake to make room for a new one client={} limit={MAX_TLS_HANDSHAKES}",
+                "clients: closed a stalled TLS handshake to admit a new one client={} limit={MAX_TLS_HANDSHAKES}",
                 clients[key].caller.address
             );
         }

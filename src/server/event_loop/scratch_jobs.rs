@@ -70,7 +70,7 @@ impl ScratchFile for Unnamed {
         let free = place.disk.free_bytes(&place.dir).map_err(|e| e.to_string())?;
         let uncounted = if place.is_in_memory { offset } else { 0 };
         if free < place.least_free_bytes + uncounted + len {
-            return Err("the disk has no room for a temporary file".to_owned());
+            return Err("the disk has no space for a temporary file".to_owned());
         }
         let written = file.write_at(offset, bytes).and_then(|()| file.write_behind(offset, len));
         written.map_err(|e| e.to_string())

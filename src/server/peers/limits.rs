@@ -113,7 +113,7 @@ impl Peers {
         match non_members.into_iter().min().filter(|_| member) {
             Some((_, token)) => {
                 self.counts.refused += 1;
-                self.close(now, token, "closed to make room for a member");
+                self.close(now, token, "closed to admit a member");
                 Ok(())
             }
             None => full(format!(

@@ -75,13 +75,13 @@ pub struct RosterEntry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RosterRefusal {
     /// Another planned member has its address.
-    #[error("a member with this peer address is already planned")]
+    #[error("a member with this peer address was already added")]
     Exists,
     /// The member is not, or no longer, a planned one.
-    #[error("no such member is planned")]
+    #[error("no such member waits to join")]
     NotPlanned,
     /// The number of planned members is at its limit.
-    #[error("too many members are planned; remove some")]
+    #[error("too many members wait to join; remove some")]
     TooMany,
 }
 

@@ -17,7 +17,7 @@ fn grown() -> [Host; 3] {
     hosts
 }
 
-/// The first member has founded a second cluster while the others were down.
+/// The first member has formed a second cluster while the others were down.
 fn in_conflict() -> [Host; 3] {
     let [mut a, mut b, mut c] = grown();
     let all = list([&a, &b, &c]);

@@ -54,7 +54,7 @@ fn page_creates_a_secure_cluster() {
     wait_until("the advice of a waiting node", || first.log().contains("beachctl init"));
     let as_client = run(dir, &init.replace("certs/127.0.0.1", "certs/admin"));
     assert!(as_client.unwrap_err().contains("the certificate of a node"));
-    assert!(run(dir, init).unwrap().contains("is founded"));
+    assert!(run(dir, init).unwrap().contains("is formed"));
     let without_token = init.replace(" init ", " --user admin --token-file missing init ");
     assert!(run(dir, &without_token).unwrap().contains("already existed"));
     run(dir, usage).unwrap();

@@ -154,7 +154,7 @@ fn print_cost(state: &RegionState, (kept, moved): (u64, u64)) {
         .filter_map(|(_, answer)| Some(answer.status.stages.get(Stage::Sync.name())?.p50_us));
     let sync_ns = (syncs.fold(0.0, f64::max) * 1e3) as u64;
     eprintln!(
-        "beachctl: region {} keeps about {} of its tables, and about {} move. Its writes will pause for a flush and {SYNCS} syncs of {} each",
+        "beachctl: region {} keeps about {} of its sstables, and about {} move. Its writes will pause for a flush and {SYNCS} syncs of {} each",
         state.region.id,
         size(kept),
         size(moved),

@@ -534,7 +534,7 @@ impl Transfer {
                     }
                     Err(error) if error.needs_copy() => {
                         log::info!(
-                            "checkpoint: copying tables because they cannot be linked reason={:?}",
+                            "checkpoint: copying sstables because they cannot be linked reason={:?}",
                             error.to_string()
                         );
                         self.copies = true;
@@ -594,8 +594,8 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> Result<(Description, State), Checkpo
             ("the last entry", format!("{} of term {}", d.applied.0, d.applied.1)),
             ("the last sequence number", d.last_seq.to_string()),
             ("the oldest readable sequence number", d.oldest_readable.to_string()),
-            ("the number of tables", d.tables.to_string()),
-            ("the bytes of all tables", d.bytes.to_string()),
+            ("the number of sstables", d.tables.to_string()),
+            ("the bytes of all sstables", d.bytes.to_string()),
         ]
     };
     let all = pairs(&by_manifest).into_iter().zip(pairs(&description));

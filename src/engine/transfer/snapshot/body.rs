@@ -179,7 +179,7 @@ impl SnapshotBody {
         ] {
             out.extend_from_slice(&number.to_be_bytes());
         }
-        let sstables = u32::try_from(self.tables.len()).expect("fewer tables than file numbers");
+        let sstables = u32::try_from(self.tables.len()).expect("fewer sstables than file numbers");
         out.extend_from_slice(&sstables.to_be_bytes());
         for sstable in &self.tables {
             varint::put_slice(&mut out, &encode_sstable(sstable));
@@ -248,8 +248,8 @@ impl SnapshotBody {
         let decode: fn(&mut Input<'_>) -> Result<TableMeta, EditFault> =
             if is_keyless { decode_keyless_sstable } else { decode_sstable };
         let mut sstables = Vec::new();
-        for _ in 0..input.u32("a number of tables")? {
-            let mut part = input.part("a table")?;
+        for _ in 0..input.u32("a number of sstables")? {
+            let mut part = input.part("an sstable")?;
             let at = part.at;
             let sstable = decode(&mut part)?;
             part.end("the end of the part")?;
@@ -279,7 +279,7 @@ impl SnapshotBody {
             range_deletes,
         };
         if stream_bytes != body.stream_bytes() {
-            return Err(bad(stream_at, "the sum of the tables' lengths"));
+            return Err(bad(stream_at, "the sum of the sstables' lengths"));
         }
         Ok(body)
     }
@@ -295,7 +295,7 @@ impl SnapshotBody {
         }
         let not_newer = |sstable: &TableMeta, before: &TableMeta| {
             contradiction(format!(
-                "table {:016x} is not newer than table {:016x} before it",
+                "sstable {:016x} is not newer than sstable {:016x} before it",
                 sstable.number, before.number
             ))
         };
@@ -314,7 +314,7 @@ impl SnapshotBody {
             }
             if sstable.bytes == 0 || sstable.number >= MAX_FILE_NUMBER {
                 return contradiction(format!(
-                    "table {:016x} has an invalid number or length ({} bytes)",
+                    "sstable {:016x} has an invalid number or length ({} bytes)",
                     sstable.number, sstable.bytes
                 ));
             }
@@ -327,7 +327,7 @@ impl SnapshotBody {
         }
         if self.stream_bytes() > MAX_STREAM_BYTES {
             return contradiction(format!(
-                "the tables have {} bytes together, which is over the limit",
+                "the sstables have {} bytes together, which is over the limit",
                 self.stream_bytes()
             ));
         }
@@ -455,13 +455,13 @@ mod tests {
         for (change, what) in [
             (
                 (|b| b.tables[1].smallest_seq = 8) as fn(&mut SnapshotBody),
-                "table 0000000000000006 is not newer",
+                "sstable 0000000000000006 is not newer",
             ),
             (|b| b.tables[1].number = 4, "is not newer"),
             (|b| b.tables.swap(0, 1), "is not newer"),
             (|b| b.tables[0].bytes = 0, "or length (0 bytes)"),
             (|b| b.tables[0].bytes = u64::MAX, "18446744073709551615 bytes together"),
-            (|b| b.tables[1].number = u64::MAX, "table ffffffffffffffff has an invalid number"),
+            (|b| b.tables[1].number = u64::MAX, "sstable ffffffffffffffff has an invalid number"),
             (
                 |b| b.last_seq = SequenceNumber(19),
                 "contains sequence number 20, but the last one is 19",
@@ -470,7 +470,7 @@ mod tests {
             (|b| b.applied_index = LogIndex(0), "contains no entry"),
             (|b| b.applied_index = LogIndex(u64::MAX), "applied index"),
             (|b| b.applied_term = Term(u64::MAX), "applied term"),
-            (|b| b.tables[0].entries = 0, "a table with entries"),
+            (|b| b.tables[0].entries = 0, "an sstable with entries"),
             (|b| b.tables[0].level = 7, "unknown level 7"),
             (|b| b.tables.iter_mut().for_each(|t| t.level = 2), "of level 2 overlap"),
             (

@@ -175,7 +175,7 @@ impl SnapshotFiles {
         let found = metas.len();
         let of = body.tables.len();
         if found != of {
-            let fault = format!("only {found} of {of} tables were written without an error");
+            let fault = format!("only {found} of {of} sstables were written without an error");
             return Err(InstallFault::Refused(fault));
         }
         // Sstables whose keys were not described may turn out to overlap.
@@ -442,7 +442,7 @@ impl Incoming {
         self.installs += 1;
         let (index, term) = cx.memtables.applied();
         log::info!(
-            "snapshot: installed its tables entry={index} term={term} tables={} bytes={}",
+            "snapshot: installed its sstables entry={index} term={term} tables={} bytes={}",
             cx.versions.current().len(),
             cx.versions.current().bytes()
         );

@@ -221,7 +221,7 @@ impl Outgoing {
         let body = describe(durable);
         if body.len() > MAX_SNAPSHOT_BODY_BYTES {
             log::error!(
-                "snapshot: too many tables for one snapshot, followers that need one receive none until data is \
+                "snapshot: too many sstables for one snapshot, followers that need one receive none until data is \
                  deleted or moved to another cluster tables={} bytes={} limit={MAX_SNAPSHOT_BODY_BYTES}",
                 durable.tables.len(),
                 body.len()

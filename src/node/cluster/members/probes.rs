@@ -142,7 +142,7 @@ impl Probes {
             // every handshake until it has adopted another one.
             failures.offers_number |= reason.contains(ErrorCode::DuplicateNode.name());
             if failures.logged != reason {
-                log::info!("members: waiting for a planned member at={address} reason={reason:?}");
+                log::info!("members: waiting for an added member at={address} reason={reason:?}");
                 failures.logged = reason;
             }
         }
@@ -169,7 +169,7 @@ impl Probes {
             return Ok(());
         }
         failures.offers_number = true;
-        Err(format!("node {node} has yet to adopt its planned number"))
+        Err(format!("node {node} has yet to adopt the number that the leader has given it"))
     }
 
     /// Turns the node that has answered into a learner.

@@ -13,7 +13,7 @@ impl ReadFaults {
     /// only the log and STATUS report it.
     pub fn met(&mut self, now: Nanos, what: &str) {
         if self.last() != Some(what) {
-            log::error!("tables: cannot read a table, run beachctl doctor error={what:?}");
+            log::error!("sstables: cannot read an sstable, run beachctl doctor error={what:?}");
         }
         self.last = Some((now, what.to_owned()));
     }

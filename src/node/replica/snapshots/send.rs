@@ -258,7 +258,7 @@ impl Sender {
             };
             let Some(source) = core.machine.file_snapshot(membership) else {
                 // The durable state is too large to describe, and a flush would only add to it.
-                let reason = "this node has too many tables for a snapshot: delete much data, or move it to another cluster";
+                let reason = "this node has too many sstables for a snapshot: delete much data, or move it to another cluster";
                 let timeout = core.config.raft.election_timeout_ns;
                 let (not_before, _) = self.back_off(step.now, to, reason.to_owned(), timeout);
                 self.waiting.insert(to, Waiting { session, not_before });

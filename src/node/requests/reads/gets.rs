@@ -81,7 +81,7 @@ pub(super) async fn multi_get(ticket: &Slot, work: ReadWork) -> Result<Response,
     if !gathered.fits() {
         let message = format!(
             "the values have more than {MAX_MULTI_GET_BYTES} bytes in total: read fewer keys at a \
-             time. To read all of them at the same sequence number, use a snapshot"
+             time. To read all of them at the same sequence number, name it in each request"
         );
         return Err(ticket.refusal(ErrorCode::ReplyTooLarge, message));
     }

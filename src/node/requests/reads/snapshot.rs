@@ -64,14 +64,14 @@ impl Snapshot {
             // The number may come from a node that is further ahead, and a stale read does not wait
             // for that.
             let message = format!(
-                "snapshot {seq} is not available on this node yet: its newest sequence number is \
+                "revision {seq} is not available on this node yet: its newest sequence number is \
                  {newest}"
             );
             return Err(cx.admission.busy(Effect::None, BusyReason::Prerequisite, 0, message));
         }
         if seq > newest {
             let message = format!(
-                "snapshot {seq} does not exist yet: the newest sequence number is {newest}"
+                "revision {seq} does not exist yet: the newest sequence number is {newest}"
             );
             return Err(ticket.refusal(ErrorCode::BadRequest, message));
         }

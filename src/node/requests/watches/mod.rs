@@ -612,7 +612,7 @@ impl Watches {
 fn too_old(ticket: &Slot, from: SequenceNumber, first: SequenceNumber) -> Refusal {
     let message = format!(
         "the history begins at sequence number {first}, and changes from {from} on were requested. Read the keys again with SCAN, and \
-         watch from the number after its snapshot"
+         watch from the number after that of the scan"
     );
     Refusal::new(ErrorCode::SnapshotTooOld, proto::Effect::refused(ticket.opcode), message)
 }

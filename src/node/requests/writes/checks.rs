@@ -146,7 +146,7 @@ pub(super) fn check_space(
             Clear the alarm with etcdctl alarm disarm"
             .to_owned(),
         _ if bytes >= LARGE_WRITE_BYTES && !cx.replica.has_space_for(bytes) => format!(
-            "the disk has no room to log and flush a write of {bytes} bytes; smaller writes, reads, \
+            "the disk has no space to log and flush a write of {bytes} bytes; smaller writes, reads, \
              and deletes still work"
         ),
         _ => return Ok(()),
@@ -172,14 +172,14 @@ pub(super) fn check_space_of_majority(
     Err(match shortage {
         Shortage::Passing(node) => {
             let message = format!(
-                "the majority needs node {node}, whose disk has no room for this write yet"
+                "the majority needs node {node}, whose disk has no space for this write yet"
             );
             cx.admission.busy(Effect::NotApplied, BusyReason::Commit, SPACE_RETRY_MS, message)
         }
         Shortage::Lasting(node) => {
             cx.member_space.note_refusal(cx.now, bytes);
             let message = format!(
-                "the majority needs node {node}, whose disk has no room for a write of {bytes} \
+                "the majority needs node {node}, whose disk has no space for a write of {bytes} \
                  bytes; reads and deletes still work"
             );
             cx.refuse_no_space(Effect::NotApplied, message)

@@ -9,7 +9,7 @@ Usage: beachd [OPTIONS]
 
 Commands:
   demo          Run three nodes with a load, and a page that can disturb them
-  restore       Create a new cluster from a backup, archive, or etcd snapshot
+  restore       Create a new cluster from a backup, archive, or etcd backup
   verify        Check a backup, an archive, or an unused data directory
   export        Print the keys of a prefix in a backup or an archive
   rejoin        Move damaged data aside, to return as a new member

@@ -109,7 +109,7 @@ enum Opened {
     Etcd(Reported),
 }
 
-const UNKNOWN_FORMAT: &str = "the file is neither a backup of beachctl nor a snapshot of etcd; if it is \
+const UNKNOWN_FORMAT: &str = "the file is neither a backup of beachctl nor an etcd backup; if it is \
                               compressed or encrypted, unpack it first";
 
 fn open(env: &Env, path: &Path, report: fn(&str)) -> Result<Opened, String> {
@@ -124,7 +124,7 @@ fn open(env: &Env, path: &Path, report: fn(&str)) -> Result<Opened, String> {
             [] => Err("the pipe is empty; check the command that writes to it".into()),
             it if it.starts_with(MAGIC) => backup(Box::new(Cursor::new(first).chain(pipe))),
             it if is_snapshot(it) => {
-                Err("a snapshot of etcd cannot come from a pipe; give a file".into())
+                Err("an etcd backup cannot come from a pipe; give a file".into())
             }
             _ => Err(UNKNOWN_FORMAT.into()),
         };
@@ -148,7 +148,7 @@ pub(crate) fn open_backup(env: &Env, path: &Path, report: fn(&str)) -> Result<Bo
     match open(env, path, report)? {
         Opened::Backup(backup) => Ok(backup),
         Opened::Etcd(_) => {
-            Err("this is a snapshot of etcd; restore it, and use beachctl export".into())
+            Err("this is an etcd backup; restore it, and use beachctl export".into())
         }
     }
 }
@@ -178,14 +178,14 @@ pub(super) fn verify(env: &Env, path: &Path, report: fn(&str)) -> Result<String,
         Opened::Backup(mut backup) => {
             let sstables = backup.verify()?;
             match backup.sections()[0].has_history {
-                true => Ok(format!("{}, {sstables} tables", describe(&backup))),
+                true => Ok(format!("{}, {sstables} sstables", describe(&backup))),
                 false => Ok(describe(&backup)),
             }
         }
         Opened::Etcd(file) => {
             let state = read_snapshot(&SnapshotFile::open(&file)?, |_| Ok(()))?;
             let ImportedState { floor, last_seq, .. } = state;
-            Ok(format!("a snapshot of etcd with the revisions {floor} to {last_seq}"))
+            Ok(format!("an etcd backup with the revisions {floor} to {last_seq}"))
         }
     }
 }
@@ -244,7 +244,7 @@ fn describe_snapshot(state: &ImportedState) -> String {
         true => ". Warning: it has users, but logins are off, so every client has all rights",
         false => "",
     };
-    format!("a snapshot of etcd at revision {}{warning}", state.last_seq)
+    format!("an etcd backup at revision {}{warning}", state.last_seq)
 }
 
 /// Checks the small parts first, and then calls `visit` with each version of each key.

@@ -36,7 +36,7 @@ table! {
     ProposalsPending = Gauge "etcd_server_proposals_pending" [] "Entries in this node's log that are not applied yet.";
     SlowApplies = Counter "etcd_server_slow_apply" [] "Groups of entries that took over 100 ms to apply.";
     LateHeartbeats = Counter "etcd_server_heartbeat_send_failures" [] "Heartbeats that this node sent more than one interval late.";
-    Keys = Gauge "etcd_debugging_mvcc_keys_total" [] "An estimate of the keys that have a value, from samples of the tables. Until \
+    Keys = Gauge "etcd_debugging_mvcc_keys_total" [] "An estimate of the keys that have a value, from samples of the sstables. Until \
         the next flush, each native PUT counts as a new key, and a native range delete does not count.";
     Puts = Counter "etcd_mvcc_put" [] "Puts that this node has applied since its start, including native puts and those sent to other nodes.";
     Deletes = Counter "etcd_mvcc_delete" [] "Keys that this node has deleted since its start, except by native range deletes.";
@@ -48,7 +48,7 @@ table! {
         read yet. Events that are not in a response yet do not count.";
     Quota = Gauge "etcd_server_quota_backend_bytes" [] "The size of the database at which puts would be refused: its present size plus \
         the free disk space beyond the reserve.";
-    Size = Gauge "etcd_mvcc_db_total_size_in_bytes" [] "Bytes of tables and memtables, as in etcdctl endpoint status.";
+    Size = Gauge "etcd_mvcc_db_total_size_in_bytes" [] "Bytes of sstables and memtables, as in etcdctl endpoint status.";
     SizeInUse = Gauge "etcd_mvcc_db_total_size_in_use_in_bytes" [] "The same value, because compactions free unused space without a \
         defragmentation.";
     LogSyncTime = Histogram "etcd_disk_wal_fsync_duration_seconds" [] "Time to write and sync a group of log records.";

@@ -87,7 +87,7 @@ table! {
         Build = Gauge "beachd_build_info" ["version"] "Always 1; the label is the version of beachd.";
         Ready = Gauge "beachd_ready" [] "Whether reads and writes are served (1) or not (0).";
         ReadOnly = Gauge "beachd_read_only" [] "Whether puts are refused for lack of disk space, or because a client has raised an alarm.";
-        ReadFault = Gauge "beachd_read_fault" [] "Whether a table could not be read, for a client or another node, since the last \
+        ReadFault = Gauge "beachd_read_fault" [] "Whether an sstable could not be read, for a client or another node, since the last \
             beachctl verify that found no damage.";
         DataDirLost = Gauge "beachd_data_dir_lost" [] "Whether files of the data directory were removed, renamed, unmounted, or mounted read-only while the node ran.";
         DiskFree = Gauge "beachd_disk_free_bytes" [] "Free space in the data directory, including RESERVE, as measured once a second.";
@@ -132,37 +132,37 @@ table! {
     "LSM tree" {
         MemtableBytes = Gauge "beachd_memtable_bytes" [] "Memory of the memtables, including those that wait for their flush.";
         FrozenMemtables = Gauge "beachd_frozen_memtables" [] "Memtables that wait for their flush.";
-        LevelTables = Gauge "beachd_level_tables" ["level"] "Tables in a level.";
-        LevelBytes = Gauge "beachd_level_bytes" ["level"] "Bytes of a level's tables.";
+        LevelTables = Gauge "beachd_level_tables" ["level"] "Sstables in a level.";
+        LevelBytes = Gauge "beachd_level_bytes" ["level"] "Bytes of a level's sstables.";
         LevelScore = Gauge "beachd_level_score" ["level"] "Compaction score of a level: compaction is due from 1 on.";
         CompactionDebt = Gauge "beachd_compaction_debt_bytes" [] "Estimated bytes that compactions have yet to read and write.";
-        Flushes = Counter "beachd_flushes" [] "Memtables written as tables.";
-        Compactions = Counter "beachd_compactions" [] "Compactions that merged tables.";
+        Flushes = Counter "beachd_flushes" [] "Memtables written as sstables.";
+        Compactions = Counter "beachd_compactions" [] "Compactions that merged sstables.";
         LevelRead = Counter "beachd_compaction_read_bytes" ["level"] "Bytes that compactions into a level read.";
         LevelWritten = Counter "beachd_compaction_written_bytes" ["level"] "Bytes that compactions into a level wrote; level 0: flushes.";
         UserBytes = Counter "beachd_user_bytes" [] "Key and value bytes applied.";
-        WriteAmp = Gauge "beachd_write_amplification_ratio" [] "Bytes of tables written for each byte from users, since the start.";
-        ReadAmp = Gauge "beachd_read_amplification_ratio" [] "Average number of tables that a get reads, since the start.";
+        WriteAmp = Gauge "beachd_write_amplification_ratio" [] "Bytes of sstables written for each byte from users, since the start.";
+        ReadAmp = Gauge "beachd_read_amplification_ratio" [] "Average number of sstables that a get reads, since the start.";
         SpaceAmp = Gauge "beachd_space_amplification_ratio" [] "Bytes on the disk for each byte in the deepest level.";
         WritePressure = Gauge "beachd_write_pressure_ratio" [] "How much writes are slowed down: from 0 (not at all) to 1 (the most). \
             A leader also slows them down for its followers.";
         Stalls = Counter "beachd_write_stall_seconds" ["reason"] "Time in which writes were delayed, by reason: memtables, level0, debt, space, \
             or followers.";
-        HeldSnapshots = Gauge "beachd_held_snapshots" [] "Snapshots that scans or transfers hold: compaction keeps all versions since the \
+        HeldSnapshots = Gauge "beachd_held_snapshots" [] "Revisions that scans or transfers hold: compaction keeps all versions since the \
             oldest one.";
-        ObsoleteBytes = Gauge "beachd_obsolete_bytes" [] "Bytes of replaced tables that are still in use by readers.";
-        UnreadableTables = Gauge "beachd_unreadable_tables" [] "Damaged tables, which compaction skips.";
+        ObsoleteBytes = Gauge "beachd_obsolete_bytes" [] "Bytes of replaced sstables that are still in use by readers.";
+        UnreadableTables = Gauge "beachd_unreadable_tables" [] "Damaged sstables, which compaction skips.";
     }
     "Cache and filters" {
         CacheCapacity = Gauge "beachd_cache_capacity_bytes" [] "Capacity of the block cache.";
         CacheBlocks = Gauge "beachd_cache_block_bytes" [] "Cached blocks.";
-        CacheCharged = Gauge "beachd_cache_table_bytes" [] "Indexes and filters of open tables, which count towards the capacity.";
+        CacheCharged = Gauge "beachd_cache_table_bytes" [] "Indexes and filters of open sstables, which count towards the capacity.";
         CacheHits = Counter "beachd_cache_hits" [] "Block reads served from the cache.";
         CacheMisses = Counter "beachd_cache_misses" [] "Block reads that went to the disk.";
         Lookups = Counter "beachd_table_lookups" ["result"] "Gets that the memtables could not answer: found or missing.";
-        FilterSkipped = Counter "beachd_filter_skipped_tables" [] "Table reads avoided by bloom filters.";
-        FilterFalse = Counter "beachd_filter_false_positives" [] "Table reads that found nothing although the bloom filter reported a match.";
-        OpenTables = Gauge "beachd_open_tables" [] "Tables that are open, each with a file.";
+        FilterSkipped = Counter "beachd_filter_skipped_tables" [] "Sstable reads avoided by bloom filters.";
+        FilterFalse = Counter "beachd_filter_false_positives" [] "Sstable reads that found nothing although the bloom filter reported a match.";
+        OpenTables = Gauge "beachd_open_tables" [] "Sstables that are open, each with a file.";
     }
     "Requests" {
         Requests = Counter "beachd_requests" ["opcode", "outcome"] "Requests that the node answered: ok, or the error's code (errors.md).";
@@ -248,7 +248,7 @@ pub(super) const SPACE: Info = Info {
     name: "beachd_space_bytes",
     labels: &["kind"],
     help: "Estimated size of the node's data by kind: live, history, garbage, unmeasured (memtables \
-           and new tables), and log.",
+           and new sstables), and log.",
 };
 
 pub(super) const RIVALS: Info = Info {
@@ -256,7 +256,7 @@ pub(super) const RIVALS: Info = Info {
     kind: Kind::Gauge,
     name: "beachd_rivals",
     labels: &[],
-    help: "Nodes of other clusters with the same name that claim this node, or that serve the same \
+    help: "Nodes of other clusters with the same name that have this node as a member, or that serve the same \
            restored data.",
 };
 

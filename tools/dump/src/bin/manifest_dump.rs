@@ -32,7 +32,7 @@ Examples:
   manifest_dump --json beachd-data | jq 'select(.type == \"manifest\") | .state.tables[].number'
 
 manifest_dump only reads files, and never changes them. If you specify a directory, it
-also checks that the tables exist. sst_dump checks their contents.
+also checks that the sstables exist. sst_dump checks their contents.
 
 JSON (--json):
   {\"type\":\"current\",\"file\",\"manifest\"}
@@ -42,7 +42,7 @@ JSON (--json):
   {\"type\":\"tables\",\"missing\",\"wrong_length\",\"unnamed\"}
   {\"type\":\"fault\",\"error\"}
   \"current\" and \"tables\" appear only for a directory. \"levels\" is the state after the edit.
-  \"installed\" is the log index and term of the snapshot that the tables came from, or null.
+  \"installed\" is the log index and term of the snapshot that the sstables came from, or null.
   Keys are text with the same escapes as in beachctl.
 
 Exit codes:
@@ -222,7 +222,7 @@ impl<W: Write> Dump<W> {
         writeln!(out, "    applied         index {} term {}{origin}", applied.0, applied.1)?;
         writeln!(out, "    sequence        last {last_seq}, oldest readable {oldest_readable}")?;
         writeln!(out, "    next file       {next_file:016x}")?;
-        writeln!(out, "    tables          {}, {bytes} bytes, {entries} entries", tables.len())?;
+        writeln!(out, "    sstables        {}, {bytes} bytes, {entries} entries", tables.len())?;
         for level in 0..MAX_LEVELS {
             let mut of_level: Vec<&TableMeta> = state.level(level).collect();
             if level == 0 {
@@ -230,7 +230,7 @@ impl<W: Write> Dump<W> {
             } else if !of_level.is_empty() {
                 let bytes: u64 = of_level.iter().map(|t| t.bytes).sum();
                 let s = if of_level.len() == 1 { "" } else { "s" };
-                writeln!(out, "      level {level}: {} table{s}, {bytes} bytes", of_level.len())?;
+                writeln!(out, "      level {level}: {} sstable{s}, {bytes} bytes", of_level.len())?;
             }
             for table in of_level {
                 writeln!(out, "      {}", table_text(table))?;
@@ -290,7 +290,7 @@ impl<W: Write> Dump<W> {
             .collect();
         for name in &missing {
             self.errors.push(format!(
-                "{}: the manifest names this table, but the file is missing",
+                "{}: the manifest names this sstable, but the file is missing",
                 dir.join(name).display()
             ));
         }
@@ -314,25 +314,25 @@ impl<W: Write> Dump<W> {
             return writeln!(self.out, "{doc}");
         }
         for name in &missing {
-            writeln!(self.out, "  MISSING table {name}")?;
+            writeln!(self.out, "  MISSING sstable {name}")?;
         }
         for (name, expected, found) in &wrong {
             writeln!(
                 self.out,
-                "  WRONG LENGTH of table {name}: {found} bytes, expected {expected}"
+                "  WRONG LENGTH of sstable {name}: {found} bytes, expected {expected}"
             )?;
         }
         if !unnamed.is_empty() {
             writeln!(
                 self.out,
-                "  unreferenced tables, removed at the next start: {}",
+                "  unreferenced sstables, removed at the next start: {}",
                 unnamed.join(" ")
             )?;
         }
         if missing.is_empty() && wrong.is_empty() {
             writeln!(
                 self.out,
-                "  tables: all present, with the expected length; sst_dump checks their contents"
+                "  sstables: all present, with the expected length; sst_dump checks their contents"
             )?;
         }
         Ok(())
@@ -465,7 +465,7 @@ fn what_it_was(edit: &VersionEdit) -> String {
         return "full edit".to_owned();
     }
     if edit.removed.is_empty() {
-        return if edit.added.is_empty() { "no tables" } else { "flush" }.to_owned();
+        return if edit.added.is_empty() { "no sstables" } else { "flush" }.to_owned();
     }
     let is_moved = |table: &TableMeta| edit.removed.iter().any(|(_, n)| *n == table.number);
     let moves = !edit.added.is_empty() && edit.added.iter().all(is_moved);
@@ -488,7 +488,7 @@ fn write_tree(out: &mut dyn Write, rows: &[TreeRow]) -> io::Result<()> {
     };
     let mut head = ["  WHAT", "EDIT", "APPLIED"].map(str::to_owned).to_vec();
     head.extend(shown.iter().map(|level| format!("LEVEL {level}")));
-    head.push("ALL TABLES".to_owned());
+    head.push("ALL SSTABLES".to_owned());
     let mut text = vec![head];
     for row in rows {
         let mut cells =

@@ -37,7 +37,7 @@ JSON (--json):
   For each file:
   {\"type\":\"table\",\"file\",\"bytes\",\"valid\",\"faults\",\"format_version\",\"compression\",\"filter\",
     \"properties\",\"index\"}
-  A table of format version 3 or 4 also has \"dense\": its value blocks and its sequence index.
+  An sstable of format version 3 or 4 also has \"dense\": its value blocks and its sequence index.
   In version 4, the last \"past_blocks\" data blocks have the superseded versions.
   With --entries, then for each entry:
   {\"type\":\"entry\",\"file\",\"block\",\"key\",\"seq\",\"kind\",\"value\"}
@@ -47,8 +47,8 @@ JSON (--json):
   Keys and values are text with the same escapes as in beachctl.
 
 Exit codes:
-  0  every file is a valid table
-  1  a file is damaged, is not a table, or cannot be read
+  0  every file is a valid sstable
+  1  a file is damaged, is not an sstable, or cannot be read
   2  usage error")]
 struct Args {
     /// Print every entry: key, sequence number, kind, and value
@@ -120,7 +120,7 @@ impl<'a> Dump<'a> {
                     let engine = path.join("engine");
                     let dir: &Path = if engine.is_dir() { &engine } else { path };
                     let why = format!(
-                        "this is a directory; name the tables in it: {}/*.sst",
+                        "this is a directory; name the sstables in it: {}/*.sst",
                         dir.display()
                     );
                     e.source = io::Error::new(io::ErrorKind::IsADirectory, why);
@@ -204,7 +204,7 @@ impl<'a> Dump<'a> {
     }
 
     fn text(&self, args: &Args, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "table {}", self.path.display())?;
+        writeln!(out, "sstable {}", self.path.display())?;
         if let Some(table) = &self.table {
             text_summary(table, out)?;
             if args.properties {
@@ -544,7 +544,7 @@ fn text_derived(d: &Derived, out: &mut dyn Write) -> io::Result<()> {
         "  overhead     {:.1} % of the file; filter {:.1} bits per key, index {:.1} bytes per block",
         d.overhead_percent, d.filter_bits_per_key, d.index_bytes_per_block
     )?;
-    writeln!(out, "  memory       {} bytes while the table is open", d.memory_bytes)
+    writeln!(out, "  memory       {} bytes while the sstable is open", d.memory_bytes)
 }
 
 fn json_filter(table: &Table) -> Value {
