@@ -28,7 +28,7 @@ from lib.procedures.moving import MOVING
 from lib.procedures.steps import ARCHIVES, FOLLOWED_RULES, OPERATIONS, RECOVERY, SECURITY, TROUBLESHOOTING
 from lib.procedures.upgrading import OLDER_UPGRADES, UPGRADING
 from lib.script import need
-from lib.secure_cluster import BIN, INSTALL, OLD_BIN, RUN, SECURE, SETUP, Cluster, check
+from lib.secure_cluster import BIN, INSTALL, OLD_BIN, RUN, SECURE, Cluster, check
 
 Procedure = Callable[[Cluster], None]
 
@@ -36,7 +36,6 @@ Procedure = Callable[[Cluster], None]
 NOT_RUN = [
     (SECURE["Without systemd"], "beachd --node-id", "tests/black_box/lifecycle/init.rs runs the nodes without systemd"),
     (INSTALL["Start a single node"], "", "a single node"),
-    (SETUP, "apt install", "scripts/release/test.sh installs the package"),
     (OLDER_UPGRADES["Replace a unit that was installed by hand"], "", "scripts/release/test.sh installs the package"),
     (INSTALL["Containers"], "", "a single node"),
     (OPERATIONS["Free space on a full disk"], "", "it needs a full disk"),

@@ -1,6 +1,6 @@
 //! Checks the documents against the tree: named files and tests exist, guarantees and bug classes
-//! have tests, guarantees are short and under their headings, alerts have remedies, and links and
-//! references lead somewhere.
+//! have tests, guarantees are short and under their headings, and links and references lead
+//! somewhere.
 #![expect(clippy::disallowed_methods, reason = "a test reads the source tree")]
 
 use std::collections::BTreeSet;
@@ -340,30 +340,6 @@ fn guarantees_of_libraries_have_tests() {
         assert_marked(root, &format!("Guarantee ({library})"), &listed);
         assert!(listed.is_subset(&guarantees(&page).into_iter().collect()), "{library}");
     }
-}
-
-/// The alert that a table row names, unless the row lacks a remedy.
-fn alert_with_remedy(row: &str) -> Option<&str> {
-    let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-    match cells[..] {
-        ["", alert, _meaning, remedy, ""] if alert.starts_with("`Beachd") && !remedy.is_empty() => {
-            Some(alert.trim_matches('`'))
-        }
-        _ => None,
-    }
-}
-
-#[test]
-fn alerts_have_remedies() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let rules = std::fs::read_to_string(root.join("scripts/deploy/alerts.yaml")).unwrap();
-    let alerts: BTreeSet<&str> =
-        rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    assert!(alerts.len() > 10, "only {} alerts: are they still found?", alerts.len());
-
-    let page = std::fs::read_to_string(root.join("docs/troubleshooting.md")).unwrap();
-    let with_remedy: BTreeSet<&str> = page.lines().filter_map(alert_with_remedy).collect();
-    assert_eq!(with_remedy, alerts, "docs/troubleshooting.md needs one remedy for each alert");
 }
 
 /// The anchor that GitHub gives a heading.

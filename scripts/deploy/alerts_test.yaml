@@ -75,11 +75,11 @@ tests:
           - exp_labels: { severity: ticket, job: shore, instance: low }
             exp_annotations:
               summary: "The disk of low is nearly full, or will be within a day: 2.794GiB are free."
-              action: "Make the disk larger, or delete data. beachctl stats says how much waits to be removed."
+              action: "Enlarge the disk, or follow docs/operations.md#free-space-on-a-full-disk"
           - exp_labels: { severity: ticket, job: shore, instance: fills }
             exp_annotations:
               summary: "The disk of fills is nearly full, or will be within a day: 56.81GiB are free."
-              action: "Make the disk larger, or delete data. beachctl stats says how much waits to be removed."
+              action: "Enlarge the disk, or follow docs/operations.md#free-space-on-a-full-disk"
     promql_expr_test:
       - expr: ALERTS{alertname="BeachdReadOnly",alertstate="firing"}
         eval_time: 1h

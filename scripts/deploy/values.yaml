@@ -57,6 +57,7 @@ backup:
   # A backup that takes longer fails, so that it cannot block the later ones.
   deadlineSeconds: 7200
   # Your container, which runs after the verification, to upload the file $(BACKUP_FILE) or to remove old files from /backups.
+  # Without it, old backups stay.
   afterwards: {}
   # Further volumes for the volumeMounts of that container. The names `backups` and `login` are taken.
   volumes: []
@@ -93,15 +94,15 @@ restore:
   at: ""
 
 monitoring:
-  # These two need the Prometheus operator.
+  # These two need the Prometheus operator. The alerts cover all releases, so turn them on in only one.
   podMonitor: false
   alerts: false
-  # A ConfigMap for Grafana's sidecar.
+  # A ConfigMap with the label grafana_dashboard, for Grafana's sidecar.
   dashboard: false
   # The labels by which your Prometheus selects the PodMonitor and the alerts.
   labels: {}
 
-# With `required`, a member stays pending unless it gets a zone or machine of its own.
+# With `required`, a member stays pending unless it gets a zone or machine of its own. A drain evicts only one member at a time.
 antiAffinity:
   mode: preferred
   topologyKey: kubernetes.io/hostname

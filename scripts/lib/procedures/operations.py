@@ -163,7 +163,7 @@ def old_majority_returns(cluster: Cluster) -> None:
     section, (survivor, *others) = RECOVERY["Lost majority"], cluster.nodes
     for node in cluster.nodes:
         node.must("systemctl stop beachd")
-    survivor.must(section.block("chown"), answer="shore\n")
+    survivor.must(section.block("--force-new-cluster\n"), answer="shore\n")
     survivor.wait_for_state("serving")
     cluster.write()
     for node in others:

@@ -281,7 +281,7 @@ def lost_majority(cluster: Cluster) -> None:
 
     last_entry = survivor.must_fail(section.block("</dev/null"), "nothing was changed")
     check(re.search(r"^ *log .*term", last_entry, re.MULTILINE) is not None, f"recover prints no line about the log: {last_entry}")
-    survivor.must(section.block("chown"), answer="shore\n")
+    survivor.must(section.block("--force-new-cluster\n"), answer="shore\n")
     for node in others:
         node.must(section.block("mktemp"))
         node.wait_for_state("joining")
@@ -294,7 +294,7 @@ def lost_identity(cluster: Cluster) -> None:
         node.must("systemctl stop beachd")
     (survivor.data / "IDENTITY").unlink()
     flags = replace(section.inline("--node-id"), {"NAME": "shore", "N": "1"})
-    survivor.must(replace(section.block("chown"), {"--force-new-cluster": f"--force-new-cluster {flags}"}), answer="shore\n")
+    survivor.must(replace(section.block("--force-new-cluster\n"), {"--force-new-cluster": f"--force-new-cluster {flags}"}), answer="shore\n")
     for node in others:
         node.must(section.block("mktemp"))
         node.wait_for_state("joining")
