@@ -25,21 +25,21 @@ jobs:
       options: --privileged --init
     steps:
       - &checkout
-        uses: actions/checkout@v4
+        uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the upgrade tests need earlier commits
           persist-credentials: false
       - &trust
         run: git config --global --add safe.directory '*' # the checkout belongs to the runner's user
       - &micromamba
-        uses: mamba-org/setup-micromamba@v2
+        uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run
       - if: vars.PUBLISH_BOOK == 'true' && github.ref == 'refs/heads/main'
-        uses: actions/upload-pages-artifact@v3
+        uses: actions/upload-pages-artifact@v5
         with:
           path: target/book
 
@@ -97,7 +97,7 @@ jobs:
       - name: Every part could run
         run: if grep ^skipped target/nightly/*/*/verdict; then exit 1; fi
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: nightly ${{ matrix.parts }}
           path: target/nightly
@@ -118,7 +118,7 @@ jobs:
       url: ${{ steps.deploy.outputs.page_url }}
     steps:
       - id: deploy
-        uses: actions/deploy-pages@v4
+        uses: actions/deploy-pages@v5
 
   # The slower tiers need Linux, so this job follows README and the tutorial.
   macos:
@@ -159,7 +159,7 @@ jobs:
       - run: apt-get update && apt-get install -y --no-install-recommends buildah debootstrap golang-etcd-server-dev golang-go iproute2 jq openssl procps python3 systemd-container
       - run: bash scripts/release.sh
       - run: bash scripts/release/test.sh
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: beachdb
           path: target/dist
@@ -179,7 +179,7 @@ jobs:
           buildah gcc-aarch64-linux-gnu iproute2 jq libc6-dev-arm64-cross netcat-openbsd procps python3 qemu-user unicode-data xxd
       - run: rustup target add aarch64-unknown-linux-gnu
       - run: bash scripts/cross/arm64.sh
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: beachdb-arm64
           path: target/dist-arm64
