@@ -1,7 +1,7 @@
 # This directory is also the Helm chart, so that the chart can read alerts.yaml and grafana.json. docs/kubernetes.md is its manual.
 apiVersion: v2
 name: beachdb
-description: A replicated key-value database that also serves etcd's API
+description: A Raft-replicated key-value database that shows its work
 type: application
 # Both versions are that of Cargo.toml, and a test checks that.
 version: 0.6.0-dev

@@ -32,7 +32,7 @@ Installed-Size: $kibibytes
 Depends: passwd
 Section: database
 Priority: optional
-Description: Raft-replicated key-value database
+Description: Raft-replicated key-value database that shows its work
  BeachDB has transactions, watches, and leases, and also serves etcd's API.
  This package contains the server, its systemd units, the command-line client,
  a load generator, and programs that decode the database's files.
