@@ -6,7 +6,7 @@ import shutil
 from ..manual import replace
 from ..secure_cluster import FROM_A_LIST, INSTALL, NETWORK, SECURE, SETUP, Cluster, Node, Remedy, check, wait_for
 from .steps import (
-    DATA_DIR, MEMBERS, OPERATIONS, RECOVERY, TROUBLESHOOTING, add_backup_user, added_settings, advised, found_own_cluster, rejoin, restart, start_on_empty_disk,
+    DATA_DIR, MEMBERS, OPERATIONS, RECOVERY, TROUBLESHOOTING, add_backup_user, added_settings, advised, form_own_cluster, rejoin, restart, start_on_empty_disk,
 )
 
 
@@ -82,21 +82,21 @@ def lost_directory(cluster: Cluster) -> None:
     cluster.admin.must(advised(remedy, r"beachctl member replace \d"))
 
 
-def found_second_cluster(cluster: Cluster) -> Remedy:
-    """Node 1 is stopped, and has no data. It founds a cluster while the others cannot reach it."""
+def form_second_cluster(cluster: Cluster) -> Remedy:
+    """Node 1 is stopped, and has no data. It forms a cluster while the others cannot reach it."""
     node, others = cluster.nodes[0], cluster.nodes[1:]
     for other in others:
         other.drop_packets_to(node)
-    found_own_cluster(node)
+    form_own_cluster(node)
     for other in others:
         other.deliver_packets_to(node)
-    return cluster.remedy("node 1 has founded a second cluster")
+    return cluster.remedy("node 1 has formed a second cluster")
 
 
 def second_cluster(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.must(f"systemctl stop beachd; rm -rf {DATA_DIR}")
-    remedy = found_second_cluster(cluster)
+    remedy = form_second_cluster(cluster)
     cluster.write()
     rejoin(node, advised(remedy, r"beachd rejoin [^`]+"))
     cluster.remedy("node 1 runs on an empty data directory")
@@ -140,12 +140,12 @@ def add_and_remove(cluster: Cluster) -> None:
 
 
 def unmounted_disks(cluster: Cluster) -> None:
-    """Node 1 has founded a second cluster, and then nodes 2 and 3 wait without data. Each one returns to its old directory."""
+    """Node 1 has formed a second cluster, and then nodes 2 and 3 wait without data. Each one returns to its old directory."""
     first, *others = cluster.nodes
     unmount = f"systemctl stop beachd; mv {DATA_DIR} {DATA_DIR}.disk"
     mount = f"systemctl stop beachd; rm -r {DATA_DIR}; mv {DATA_DIR}.disk {DATA_DIR}; systemctl start beachd"
     first.must(unmount)
-    advised(found_second_cluster(cluster), "If its old data still exists, start it on that directory")
+    advised(form_second_cluster(cluster), "If its old data still exists, start it on that directory")
     first.must(mount)
     cluster.check_health()
 

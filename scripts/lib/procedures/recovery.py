@@ -8,7 +8,7 @@ from datetime import datetime, timezone
 
 from ..manual import replace
 from ..secure_cluster import ENVIRONMENT, FROM_A_LIST, LAUNCHER, NETWORK, Cluster, Node, check, wait_for
-from .steps import DATA_DIR, FIXED_JUMP, RECOVERY, TROUBLESHOOTING, advised, check_fixed_jump, found_own_cluster, rejoin, restart
+from .steps import DATA_DIR, FIXED_JUMP, RECOVERY, TROUBLESHOOTING, advised, check_fixed_jump, form_own_cluster, rejoin, restart
 
 
 def back_up(cluster: Cluster) -> None:
@@ -28,7 +28,7 @@ def damaged_data(cluster: Cluster) -> None:
                 os.pwrite(file.fileno(), b"T", at)
     admin.must_fail(f"{at_node} get marker", "on a member of a cluster, run beachctl doctor, and use no backup")
 
-    admin.must_fail(advised(cluster.remedy("node 3 could not read a table"), r"beachctl --endpoints \S+ verify"), "corrupt")
+    admin.must_fail(advised(cluster.remedy("node 3 could not read an sstable"), r"beachctl --endpoints \S+ verify"), "corrupt")
     remedy = cluster.remedy("node 3 has damaged files")
     admin.must(advised(remedy, "beachctl verify") + " --endpoints " + ",".join(f"{other.address}:7400" for other in cluster.nodes[:2]))
     admin.must_fail(section.inline("beachctl doctor"), "node 3 has damaged files")
@@ -133,17 +133,17 @@ def restore_with_lead(cluster: Cluster) -> None:
 
     back_up(cluster)
     revision = restore_with("--bump-revision 1000000000")
-    flag = advised(cluster.remedy("the revisions are ahead of the revision clock"), r"--bump-revision \d+")
+    flag = advised(cluster.remedy("the revisions are ahead of the time of day"), r"--bump-revision \d+")
     check(restore_with(flag) > revision, "a revision repeats")
 
 
 def start_empty_nodes_first(cluster: Cluster) -> None:
-    """Nodes 2 and 3 found clusters before the restored node starts. Node 3 also restarts, so a claim does not stop it."""
+    """Nodes 2 and 3 form clusters before the restored node starts. Node 3 also restarts, so a claim does not stop it."""
     section, (first, second, third) = RECOVERY["Restore three nodes"], cluster.nodes
     back_up(cluster)
     prepare_restore(cluster, "monday.backup")
     for node in [second, third]:
-        found_own_cluster(node)
+        form_own_cluster(node)
     third.must("systemctl restart beachd")
     third.wait_for_state("serving")
     first.must(section.block("beachd restore") + section.block("systemctl enable"))
@@ -192,7 +192,7 @@ def all_nodes_restored(cluster: Cluster) -> None:
         node.wait_for_state("serving" if node is first else "conflict")
 
     for node in others:
-        remedy = cluster.remedy(f"node {node.number} has founded a second cluster")
+        remedy = cluster.remedy(f"node {node.number} has formed a second cluster")
         rejoin(node, advised(remedy, r"beachd rejoin [^`]+"))
         node.wait_for_state("joining")
         cluster.admin.must(advised(remedy, r"beachctl member replace [^`]+"))
@@ -217,7 +217,7 @@ def restore_without_third_node(cluster: Cluster) -> None:
     for node in cluster.nodes[:2]:
         node.must(RECOVERY["Restore three nodes"].block("systemctl enable"))
     cluster.nodes[0].wait_for_state("serving")
-    cluster.admin.must(advised(cluster.remedy(f"a member is planned at .*{NETWORK}.3:7401"), r"beachctl member remove \d+"))
+    cluster.admin.must(advised(cluster.remedy(f"a member was added at .*{NETWORK}.3:7401"), r"beachctl member remove \d+"))
 
     cluster.nodes[2].must("systemctl start beachd")
     cluster.nodes[2].wait_for_state("joining")

@@ -41,7 +41,7 @@ def restart(cluster: Cluster, node: Node) -> None:
     cluster.wait_until_whole()
 
 
-def found_own_cluster(node: Node) -> None:
+def form_own_cluster(node: Node) -> None:
     """The node is stopped, and has no data."""
     node.must(INSTALL["Start a single node"].block("BEACHD_JOIN=false"))
     node.must(INSTALL["Start a single node"].block("readyz"))
