@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 /// The shortest time between two log lines about one limit.
 const LOG_NS: u64 = 10_000_000_000;
 
-/// `docs/troubleshooting.md#if-many-clients-reach-a-limit` has the remedy for each.
+/// `proto-spec/status.md#limits` has the remedy for each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Limit {
     /// A connection was refused or replaced at `max-connections`.
