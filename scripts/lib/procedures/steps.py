@@ -51,7 +51,7 @@ def rejoin(node: Node, command: str) -> None:
     """`command` is `beachd rejoin` as the manual or doctor prints it."""
     node.must("systemctl stop beachd")
     node.must(command.replace("DIR", DATA_DIR), answer="yes\n")
-    node.must(MEMBERS.inline("chown") + "; systemctl start beachd")
+    node.must("systemctl start beachd")
 
 
 def check_fixed_jump(before: int, after: int, slack: int = 0) -> None:

@@ -45,7 +45,7 @@ must "touch $BACKUPS/beachd-99990101T030000Z-$uid.backup && systemctl start beac
 expect 'beachd-0-by-hand.backup beachd-2???????T??????Z-*.backup' "cd $BACKUPS && echo *"
 must 'beachctl put a changed && systemctl stop beachd && rm -r /var/lib/beachd'
 must "beachd restore --no-start --config /etc/beachd.toml --from $BACKUPS/beachd-2*"
-must 'chown -R beachdb: /var/lib/beachd && systemctl start beachd'
+must 'systemctl start beachd'
 wait_for_port
 expect b 'beachctl --timeout 30s get a'
 
