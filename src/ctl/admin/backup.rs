@@ -118,7 +118,7 @@ fn download(
 
     // The length of the keys alone is not known in advance.
     let total = (!args.no_history).then_some(head.bytes);
-    let mut progress = Progress::new("downloaded", total).of_command("backup");
+    let mut progress = Progress::new("backup", "downloaded", total);
     writer.begin_region(&head, origin, !args.no_history).map_err(not_written)?;
     let (mut pace, mut bytes) = (Pace::new(args.rate), 0);
     while let Some(read) = writer.next_read() {
@@ -128,7 +128,7 @@ fn download(
         })?;
         writer.add(&part).map_err(not_written)?;
         bytes += part.len() as u64;
-        progress.advance_bytes(bytes);
+        progress.advance(bytes, None);
         pace.count(part.len());
     }
     Ok(json!({

@@ -6,8 +6,8 @@
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::region::RegionMap;
-use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn, TxnOp, TxnResult};
-use beachdb_client::{ClientError, ErrorCode, Regions};
+use beachdb_base::txn::{Compare, OpResult, Txn, TxnOp, TxnResult};
+use beachdb_client::{ClientError, ErrorCode, Expect, Regions};
 use std::collections::BTreeSet;
 
 /// A node accepts 128 operations along each path through the nested lists, and 1,024 items in all.
@@ -101,9 +101,8 @@ fn failed_compares(result: &TxnResult) -> usize {
 }
 
 fn put_if_absent((key, value): Put<'_>) -> TxnOp {
-    let target = CompareTarget::Version(0);
     TxnOp::Txn(Txn {
-        compares: vec![Compare { start: key.to_vec(), end: None, target, is: CompareIs::Equal }],
+        compares: vec![Compare::of(key, Expect::Absent)],
         then_ops: vec![TxnOp::put(key.to_vec(), value.to_vec())],
         else_ops: Vec::new(),
     })

@@ -61,8 +61,8 @@ pub struct Chunks<'a> {
     row: FileRow,
     /// That row must be loaded, and is in no chunk yet.
     is_pending: bool,
-    /// Why the next row cannot be read, while the rows before it are in a chunk.
-    failed: Option<String>,
+    /// Why the next row cannot be read. It names the line.
+    pub(super) failed: Option<String>,
 }
 
 impl<'a> Chunks<'a> {
@@ -70,9 +70,8 @@ impl<'a> Chunks<'a> {
         Self { lines, format, args, row: FileRow::default(), is_pending: false, failed: None }
     }
 
-    /// The next chunk; `None` at the end. An error names the line; the rows before it are in
-    /// earlier chunks.
-    pub(super) fn next_chunk(&mut self) -> Result<Option<Chunk>, String> {
+    /// The next chunk; `None` at the end, and after the last row before a bad one.
+    pub(super) fn next_chunk(&mut self) -> Option<Chunk> {
         let mut chunk = Chunk::default();
         while self.failed.is_none()
             && chunk.batch.len() < self.args.batch_lines as usize
@@ -84,11 +83,7 @@ impl<'a> Chunks<'a> {
                 Err(why) => self.failed = Some(why),
             }
         }
-
-        if !chunk.batch.is_empty() {
-            return Ok(Some(chunk));
-        }
-        self.failed.take().map_or(Ok(None), Err)
+        if chunk.batch.is_empty() { None } else { Some(chunk) }
     }
 
     /// Adds the next row to a chunk. Returns `false` if the chunk or the file has ended.

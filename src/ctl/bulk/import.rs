@@ -28,7 +28,7 @@ pub fn run(session: &mut Session, args: &Import) -> Result<(), Failure> {
 fn check(input: &Input, args: &Import) -> Result<(), String> {
     let mut lines = input.lines(MAX_LINE_BYTES)?;
     let mut entries = Entries { args, skipped: LeasedKeys::default() };
-    let mut progress = Progress::new("checked", Some(input.bytes)).of_command("import");
+    let mut progress = Progress::new("import", "checked", Some(input.bytes));
     let (mut row, mut batch) = (FileRow::default(), WriteBatch::new());
     while entries.next_row(&mut lines, &mut row)? {
         batch.clear();

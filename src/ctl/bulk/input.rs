@@ -34,7 +34,7 @@ enum Content {
 impl Input {
     /// Opens a file, or stdin for `-`. A pipe is read to its end.
     pub fn open(path: &Path, decoding: Decoding) -> Result<Self, String> {
-        let counted = |pipe| Progress::new("read", None).count(pipe);
+        let counted = |pipe| Progress::new("load", "read", None).count(pipe);
         if path.as_os_str() == "-" {
             if io::stdin().is_terminal() {
                 eprintln!("beachctl: reading rows from the terminal; end them with Ctrl-D");

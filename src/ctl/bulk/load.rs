@@ -23,14 +23,15 @@ use crate::cli::args::Load;
 use crate::cli::options::Sending;
 use crate::cluster::session::Session;
 use crate::text::exit::Exit;
-use crate::text::output::{Failure, error_document};
+use crate::text::output::{Failure, Output, error_document};
 use beachdb_base::backoff::Backoff;
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_client::{Client, ClientError, Effect, ErrorCode, Pipeline, Regions, Ticket, Written};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::VecDeque;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::Write;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Batches in flight, unless `--pipeline` says otherwise.
@@ -63,15 +64,6 @@ enum Stop {
     Client(ClientError),
 }
 
-impl std::fmt::Display for Stop {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Input(why) => f.write_str(why),
-            Self::Client(e) => e.fmt(f),
-        }
-    }
-}
-
 /// `load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     check_usage(session, &args.sending, Mode::Load)?;
@@ -102,27 +94,21 @@ pub fn send(
     mode: Mode,
 ) -> Result<(), Failure> {
     let args = input.args;
-    let json = session.out.json;
-    let timeout = session.global.timeout;
-    let once = session.global.flags.exactly_once;
-    let ack_log = args.ack_log.as_ref().map(|path| {
-        OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(path)
-            .map_err(|e| Failure::cannot("open", path, e))
-    });
+    let open = |path: &PathBuf| {
+        let file = File::options().create(true).append(true).open(path);
+        file.map_err(|e| Failure::cannot("open", path, e))
+    };
     let mut loader = Loader {
         window: args.pipeline.unwrap_or(PIPELINE) as usize,
-        ack_log: ack_log.transpose()?,
-        progress: Progress::new("acknowledged", Some(file_bytes)).of_command(mode.command()),
+        ack_log: args.ack_log.as_ref().map(open).transpose()?,
+        progress: Progress::new(mode.command(), "acknowledged", Some(file_bytes)),
         input,
         chunks: VecDeque::new(),
-        input_error: None,
         tally: Tally { acknowledged: args.resume_from - 1, ..Tally::default() },
-        timeout,
+        timeout: session.global.timeout,
     };
     let begun = Instant::now();
+    let once = session.global.flags.exactly_once;
     let regions = session.regions()?;
     let stop = match once || regions.is_split() {
         _ if mode == Mode::ImportAbsent => loader.run_if_absent(regions),
@@ -138,7 +124,8 @@ pub fn send(
     // Their replies were not awaited.
     loader.tally.lost |= loader.chunks.iter().any(|c| matches!(c.sent, Sent::InFlight(_)));
     drop(loader.progress);
-    report(&loader.tally, args, mode, stop.err(), begun.elapsed(), json)
+    let stop = stop.err().or(loader.input.failed.map(Stop::Input));
+    report(&loader.tally, args, mode, stop, begun.elapsed(), session.out)
 }
 
 /// What is known so far.
@@ -160,17 +147,6 @@ struct Tally {
     last_seq: u64,
 }
 
-impl Tally {
-    /// How a load ends that stops here.
-    fn exit(&self, stop: &Stop) -> Exit {
-        match stop {
-            _ if self.lost || self.applied > self.acknowledged => Exit::Unknown,
-            Stop::Input(_) => Exit::Refused,
-            Stop::Client(e) => Exit::of(e),
-        }
-    }
-}
-
 struct Loader<'a> {
     /// Batches in flight at most.
     window: usize,
@@ -178,8 +154,6 @@ struct Loader<'a> {
     ack_log: Option<File>,
     progress: Progress,
     chunks: VecDeque<Chunk>,
-    /// Why the line after `chunks` cannot be read.
-    input_error: Option<Stop>,
     tally: Tally,
     timeout: Duration,
 }
@@ -188,16 +162,12 @@ impl Loader<'_> {
     /// One batch after the other, each divided among the regions of its keys.
     fn run_serially(&mut self, regions: &mut Regions) -> Result<(), Stop> {
         self.chunks.iter_mut().for_each(|chunk| chunk.sent = Sent::No);
-        loop {
-            let chunk = match (self.chunks.pop_front(), &self.input_error) {
-                (None, None) => self.input.next_chunk().map_err(Stop::Input)?,
-                (chunk, _) => chunk,
-            };
-            let Some(chunk) = chunk else { return self.input_error.take().map_or(Ok(()), Err) };
+        while let Some(chunk) = self.chunks.pop_front().or_else(|| self.input.next_chunk()) {
             self.tally.sent = self.tally.sent.max(chunk.last_line);
             let written = regions.write_each(&chunk.batch).map_err(|e| self.stop_after(e))?;
             self.note_acknowledged(&chunk, written)?;
         }
+        Ok(())
     }
 
     /// One group of batches after the other. Their sequence numbers are 0 if all keys existed.
@@ -205,7 +175,7 @@ impl Loader<'_> {
         loop {
             self.fill_window();
             if self.chunks.is_empty() {
-                return self.input_error.take().map_or(Ok(()), Err);
+                return Ok(());
             }
             let len = absent::group_len(self.chunks.iter().map(|chunk| &chunk.batch));
             let chunks = Vec::from_iter(self.chunks.drain(..len));
@@ -230,14 +200,11 @@ impl Loader<'_> {
         Stop::Client(error)
     }
 
-    /// Reads chunks until the window is full. The lines before a bad one are still worth finishing.
     fn fill_window(&mut self) {
-        while self.input_error.is_none() && self.chunks.len() < self.window {
-            match self.input.next_chunk() {
-                Ok(Some(chunk)) => self.chunks.push_back(chunk),
-                Ok(None) => return,
-                Err(why) => self.input_error = Some(Stop::Input(why)),
-            }
+        while self.chunks.len() < self.window
+            && let Some(chunk) = self.input.next_chunk()
+        {
+            self.chunks.push_back(chunk);
         }
     }
 
@@ -251,29 +218,26 @@ impl Loader<'_> {
             // The timeout is for the server, not for the input.
             last_progress += reading.elapsed();
 
-            let outcome = self.send(&mut pipeline).and_then(|()| match pipeline.wait() {
-                None => Ok(None),
-                Some((ticket, Ok(written))) => Ok(Some((ticket, written))),
-                Some((ticket, Err(e))) => Err(self.note_failed(ticket, e)),
-            });
-            match outcome {
-                Ok(None) => return self.input_error.take().map_or(Ok(()), Err),
-                Ok(Some((ticket, written))) => {
+            let error = match self.send(&mut pipeline).map(|()| pipeline.wait()) {
+                Ok(None) => return Ok(()),
+                Ok(Some((ticket, Ok(written)))) => {
                     if self.acknowledge(ticket, written)? {
                         last_progress = Instant::now();
                         backoff.reset();
                     }
+                    continue;
                 }
-                Err(e) => {
-                    let pause = Duration::from_nanos(backoff.next_ns());
-                    let waited = last_progress.elapsed() + pause;
-                    self.settle(&mut pipeline)?;
-                    if !e.safe_to_retry() || waited > self.timeout {
-                        return Err(Stop::Client(e));
-                    }
-                    std::thread::sleep(pause.max(e.retry_after()));
-                }
+                Ok(Some((ticket, Err(error)))) => self.note_failed(ticket, error),
+                Err(error) => error,
+            };
+
+            let pause = Duration::from_nanos(backoff.next_ns());
+            let waited = last_progress.elapsed() + pause;
+            self.settle(&mut pipeline)?;
+            if !error.safe_to_retry() || waited > self.timeout {
+                return Err(Stop::Client(error));
             }
+            std::thread::sleep(pause.max(error.retry_after()));
         }
     }
 
@@ -329,7 +293,7 @@ impl Loader<'_> {
         if written.last_seq != SequenceNumber::ZERO {
             tally.last_seq = written.last_seq.0;
         }
-        self.progress.advance(chunk.end_byte, chunk.last_line);
+        self.progress.advance(chunk.end_byte, Some(chunk.last_line));
         let Some(log) = &mut self.ack_log else {
             return Ok(());
         };
@@ -377,49 +341,49 @@ fn report(
     mode: Mode,
     stop: Option<Stop>,
     took: Duration,
-    json: bool,
+    out: Output,
 ) -> Result<(), Failure> {
     let command = mode.command();
     let resume_from = tally.acknowledged + 1;
-    // A failure is reported even if the output cannot be written.
-    let mut printed = Ok(());
-    if json {
-        let mut document = json!({
-            "lines": tally.lines, "batches": tally.batches, "first_seq": tally.first_seq,
-            "last_seq": tally.last_seq, "seconds": took.as_secs_f64(),
-            "acknowledged_through": tally.acknowledged, "resume_from": resume_from,
-        });
-        if mode != Mode::Load {
-            document["skipped"] = tally.skipped.into();
-        }
-        if let Some(stop) = &stop {
-            document["error"] = stop_document(stop);
-            if tally.exit(stop) == Exit::Unknown {
-                document["error"]["effect"] = Effect::Unknown.name().into();
-            }
-            document["sent_through"] = tally.sent.max(tally.acknowledged).into();
-        }
-        printed = writeln!(std::io::stdout(), "{document}");
+    let mut document = json!({
+        "lines": tally.lines, "batches": tally.batches, "first_seq": tally.first_seq,
+        "last_seq": tally.last_seq, "seconds": took.as_secs_f64(),
+        "acknowledged_through": tally.acknowledged, "resume_from": resume_from,
+    });
+    if mode != Mode::Load {
+        document["skipped"] = tally.skipped.into();
     }
-    let Some(stop) = stop else {
-        if !json {
-            let skipped = match mode {
-                Mode::ImportAbsent => format!("; skipped {} whose keys exist", tally.skipped),
-                Mode::Load | Mode::Import => String::new(),
-            };
-            printed = writeln!(
-                std::io::stdout(),
-                "{command}ed {} lines in {} batches, sequences {}..{}, {:.2} s{skipped}",
-                tally.lines - tally.skipped,
-                tally.batches,
-                tally.first_seq,
-                tally.last_seq,
-                took.as_secs_f64()
-            );
+
+    let (why, mut error, mut exit) = match stop {
+        Some(Stop::Client(e)) => (e.to_string(), error_document(&e), Exit::of(&e)),
+        Some(Stop::Input(why)) => {
+            let error = json!({"code": "INPUT", "effect": "none", "message": why});
+            (why, error, Exit::Refused)
         }
-        return printed.map_err(Failure::after_write);
+        None => {
+            let Tally { batches, first_seq, last_seq, skipped, .. } = tally;
+            let (lines, seconds) = (tally.lines - skipped, took.as_secs_f64());
+            let mut text = format!(
+                "{command}ed {lines} lines in {batches} batches, sequences {first_seq}..{last_seq}, {seconds:.2} s"
+            );
+            if mode == Mode::ImportAbsent {
+                text += &format!("; skipped {skipped} whose keys exist");
+            }
+            return out.line(&text, &document).map_err(Failure::after_write);
+        }
     };
-    eprintln!("beachctl: {command} stopped: {stop}");
+    if tally.lost || tally.applied > tally.acknowledged || exit == Exit::Unknown {
+        exit = Exit::Unknown;
+        error["effect"] = Effect::Unknown.name().into();
+    }
+
+    if out.json {
+        document["error"] = error;
+        document["sent_through"] = tally.sent.max(tally.acknowledged).into();
+        // A failure is reported even if the output cannot be written.
+        drop(out.line("", &document));
+    }
+    eprintln!("beachctl: {command} stopped: {why}");
     if tally.lines > 0 {
         let from = args.resume_from;
         let to = tally.acknowledged;
@@ -429,19 +393,12 @@ fn report(
     }
     if tally.sent > tally.acknowledged {
         let to = tally.sent;
-        let fate = match tally.exit(&stop) {
+        let fate = match exit {
             Exit::Unknown => "they may have been applied",
             _ => "they were not applied",
         };
         eprintln!("beachctl: lines {resume_from} to {to} were sent; {fate}");
     }
     eprintln!("beachctl: to continue, run {command} again with --resume-from {resume_from}");
-    Err(Failure::Printed(tally.exit(&stop)))
-}
-
-fn stop_document(stop: &Stop) -> Value {
-    match stop {
-        Stop::Input(why) => json!({"code": "INPUT", "effect": "none", "message": why}),
-        Stop::Client(e) => error_document(e),
-    }
+    Err(Failure::Printed(exit))
 }

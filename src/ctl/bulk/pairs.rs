@@ -66,7 +66,7 @@ impl HeadRow {
 pub fn check<'a>(input: &Input, args: &'a Load) -> Result<Chunks<'a>, String> {
     let lines = || input.lines(MAX_ROW_BYTES).map(TextLines::advising_raw);
     let header = Pairs::new(args, None).find_header(&mut lines()?)?;
-    let progress = Progress::new("checked", Some(input.bytes));
+    let progress = Progress::new("load", "checked", Some(input.bytes));
     Pairs::new(args, header.clone()).check(&mut lines()?, progress)?;
     Ok(Chunks::new(lines()?, Box::new(Pairs::new(args, header)), &args.sending))
 }
@@ -142,16 +142,12 @@ impl<'a> Pairs<'a> {
             let text = String::from_utf8_lossy(&bytes[..bytes.len().min(100)]);
             text.trim().trim_matches('"').to_lowercase()
         };
-        HeadRow {
-            line: self.first_line,
-            key: cell(0),
-            value: cell(1),
-            has_tab: self.row.fields().len() > 1,
-        }
+        let has_tab = self.row.fields().len() > 1;
+        HeadRow { line: self.first_line, key: cell(0), value: cell(1), has_tab }
     }
 
     fn check(mut self, lines: &mut TextLines, mut progress: Progress) -> Result<(), String> {
-        let mut keys = RepeatedKeys::unless(self.args.keep_last);
+        let mut keys = RepeatedKeys::new(self.args.keep_last);
         let (mut row, mut batch) = (FileRow::default(), WriteBatch::new());
         while self.read_row(lines)? {
             if self.is_loaded() {
@@ -159,12 +155,12 @@ impl<'a> Pairs<'a> {
                 self.decode(&mut row).and_then(|()| self.check_meaning()).map_err(at)?;
                 batch.clear();
                 row.add_to(&mut batch, lines)?;
-                keys.as_mut().map_or(Ok(()), |keys| keys.add(row.line, &row.key, &row.value))?;
+                keys.add(row.line, &row.key, &row.value)?;
             }
             progress.follow(lines);
         }
         drop(progress);
-        keys.map_or(Ok(()), |keys| keys.check(lines.name()))?;
+        keys.check(lines.name())?;
         super::warnings::print(lines.truncation_warning().as_slice());
         Ok(())
     }
@@ -348,13 +344,14 @@ mod tests {
         let input =
             Input::copy_of(&mut file.as_ref(), "f".into(), args.encoded.decoding(args.raw))?;
         let (mut chunks, mut out) = (check(&input, &args)?, Vec::new());
-        while let Some(chunk) = chunks.next_chunk().unwrap() {
+        while let Some(chunk) = chunks.next_chunk() {
             out.push(format!("{}-{}", chunk.first_line, chunk.last_line));
             for op in BatchRef::parse(chunk.batch.as_bytes()).unwrap().ops() {
                 let Op::Put { key, value } = op else { panic!("{op:?}") };
                 out.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
             }
         }
+        assert_eq!(chunks.failed, None);
         Ok(out.join(" "))
     }
 

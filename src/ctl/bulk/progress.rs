@@ -25,7 +25,7 @@ pub struct Progress {
 
 impl Progress {
     /// `total` is the length of the file, if that is known.
-    pub fn new(verb: &'static str, total: Option<u64>) -> Self {
+    pub fn new(command: &'static str, verb: &'static str, total: Option<u64>) -> Self {
         let (bar, template) = match total {
             Some(total) => (
                 ProgressBar::new(total),
@@ -38,58 +38,32 @@ impl Progress {
         }
         let is_plain = !io::stderr().is_terminal();
         let shown = Instant::now();
-        Self { bar, command: "load", verb, is_plain, total, shown, next_step: STEP_BYTES }
+        Self { bar, command, verb, is_plain, total, shown, next_step: STEP_BYTES }
     }
 
-    /// Names another command than `load`.
-    pub fn of_command(mut self, command: &'static str) -> Self {
-        self.command = command;
-        self
-    }
-
-    /// Shows that the file is done up to this byte and line.
-    pub fn advance(&mut self, byte: u64, line: u64) {
-        let verb = self.verb;
+    /// Shows that the file is done up to this byte, and up to this line if it has lines.
+    pub fn advance(&mut self, byte: u64, line: Option<u64>) {
+        let Self { command, verb, .. } = *self;
+        let lines = line.map(|line| format!("line {line} {verb}"));
         self.bar.set_position(byte);
-        self.bar.set_message(format!("line {line} {verb}"));
-        if self.take_turn() {
-            self.print(&format!("line {line}"), byte);
+        self.bar.set_message(lines.clone().unwrap_or_else(|| verb.to_owned()));
+        if !self.is_plain || self.shown.elapsed() < Duration::from_secs(1) {
+            return;
         }
-    }
 
-    /// The same for a file without lines.
-    pub fn advance_bytes(&mut self, byte: u64) {
-        self.bar.set_position(byte);
-        self.bar.set_message(self.verb);
-        if self.take_turn() {
-            self.print(&format!("{byte} bytes"), byte);
-        }
-    }
-
-    fn print(&self, done: &str, byte: u64) {
-        let Self { command, verb, .. } = self;
+        self.shown = Instant::now();
+        let done = lines.unwrap_or_else(|| format!("{byte} bytes {verb}"));
         match self.total.filter(|total| *total > 0) {
-            Some(total) => {
-                eprintln!("beachctl: {command}: {done} {verb}, {} %", byte * 100 / total)
-            }
-            None => eprintln!("beachctl: {command}: {done} {verb}"),
+            Some(total) => eprintln!("beachctl: {command}: {done}, {} %", byte * 100 / total),
+            None => eprintln!("beachctl: {command}: {done}"),
         }
-    }
-
-    /// Whether a plain line is due. If so, the next one is due in a second.
-    fn take_turn(&mut self) -> bool {
-        let is_due = self.is_plain && self.shown.elapsed() >= Duration::from_secs(1);
-        if is_due {
-            self.shown = Instant::now();
-        }
-        is_due
     }
 
     /// Shows where a reader is. It is cheap enough to be called for each line.
     pub fn follow(&mut self, lines: &TextLines) {
         if lines.text_bytes() >= self.next_step {
             self.next_step = lines.text_bytes() + STEP_BYTES;
-            self.advance(lines.position(), lines.number());
+            self.advance(lines.position(), Some(lines.number()));
         }
     }
 
@@ -115,7 +89,7 @@ struct Counted<R> {
 impl<R: Read> Read for Counted<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(buffer)?;
-        self.progress.advance_bytes(self.progress.bar.position() + read as u64);
+        self.progress.advance(self.progress.bar.position() + read as u64, None);
         Ok(read)
     }
 }

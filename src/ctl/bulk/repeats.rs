@@ -19,24 +19,27 @@ pub struct RepeatedKeys {
     rows: BufWriter<SpooledTempFile>,
     count: u64,
     hasher: RandomState,
+    /// The user has allowed repeated keys.
+    keeps_last: bool,
 }
 
 impl RepeatedKeys {
-    /// `None` if the user has allowed repeated keys.
-    pub fn unless(keeps_last: bool) -> Option<Self> {
+    pub fn new(keeps_last: bool) -> Self {
         let rows = BufWriter::new(tempfile::spooled_tempfile(MEMORY_BYTES));
-        (!keeps_last).then(|| Self { rows, count: 0, hasher: RandomState::new() })
+        Self { rows, count: 0, hasher: RandomState::new(), keeps_last }
     }
 
-    /// Adds a row.
     pub fn add(&mut self, line: u64, key: &[u8], value: &[u8]) -> Result<(), String> {
+        if self.keeps_last {
+            return Ok(());
+        }
         self.count += 1;
         let row = [self.hasher.hash_one(key), self.hasher.hash_one(value), line];
         self.rows.write_all(row.map(u64::to_ne_bytes).as_flattened()).map_err(no_file)
     }
 
     /// Fails if two rows of the file `name` have the same key and different values.
-    pub fn check(self, name: &str) -> Result<(), String> {
+    pub fn check(&mut self, name: &str) -> Result<(), String> {
         let Some((line, first)) = self.find(ROWS_PER_PASS).map_err(no_file)? else { return Ok(()) };
         Err(format!(
             "{name} line {line}: the row has the same key as line {first}, and would replace it; \
@@ -44,8 +47,9 @@ impl RepeatedKeys {
         ))
     }
 
-    fn find(self, rows_per_pass: u64) -> io::Result<Option<(u64, u64)>> {
-        let mut file = BufReader::new(self.rows.into_inner()?);
+    fn find(&mut self, rows_per_pass: u64) -> io::Result<Option<(u64, u64)>> {
+        self.rows.flush()?;
+        let mut file = BufReader::new(self.rows.get_mut());
         let passes = self.count.div_ceil(rows_per_pass);
         for pass in 0..passes {
             let mut seen = HashMap::with_capacity(self.count.min(rows_per_pass) as usize);
@@ -78,7 +82,7 @@ mod tests {
     #[test]
     fn repeated_key_is_found_in_any_pass() {
         for repeated in 1..=20_u8 {
-            let mut keys = RepeatedKeys::unless(false).unwrap();
+            let mut keys = RepeatedKeys::new(false);
             (1..=40_u8).for_each(|line| keys.add(line.into(), &[line % 20], b"same").unwrap());
             keys.add(41, &[repeated % 20], b"other").unwrap();
             assert_eq!(keys.find(7).unwrap(), Some((41, repeated.into())));

@@ -130,11 +130,11 @@ pub(crate) fn on_this_node(
     let hosted = session.client()?.regions()?.hosted;
     let map = discover(session)?;
     let there = |region: &Region| {
-        let here = home.address_of(region.id, &endpoint).filter(|_| hosted.contains(&region.id));
-        (
-            region.clone(),
-            session.at(region.id, here.map_or_else(|| region.endpoints(), |here| vec![here])),
-        )
+        let there = match home.address_of(region.id, &endpoint) {
+            Some(here) if hosted.contains(&region.id) => session.at(region.id, vec![here]),
+            _ => session.in_region(region),
+        };
+        (region.clone(), there)
     };
     Ok(Some(map.iter().map(there).collect()))
 }

@@ -28,14 +28,11 @@ pub(crate) fn all_regions(session: &Session, survey: &Survey) -> Option<RegionMa
 
 /// What is wrong between the regions.
 pub(crate) fn findings(session: &Session, states: &[RegionState]) -> Vec<Finding> {
-    let ask = |state: &RegionState| {
-        let replies = state
-            .survey
-            .answers()
-            .filter_map(|(node, _)| known_at(session, state.survey.endpoint(node)));
-        replies.collect::<Vec<RegionsReply>>()
-    };
-    let replies: Vec<RegionsReply> = states.iter().flat_map(ask).collect();
+    let mut replies: Vec<RegionsReply> = Vec::new();
+    for RegionState { survey, .. } in states {
+        let endpoints = survey.answers().map(|(node, _)| survey.endpoint(node));
+        replies.extend(endpoints.filter_map(|endpoint| known_at(session, endpoint)));
+    }
     let own = replies.iter().filter_map(|reply| reply.map.get(reply.region?));
     let own_records: RegionMap = own.collect();
     let mut found = overlaps(&own_records);
@@ -172,19 +169,13 @@ fn overlaps(own_records: &RegionMap) -> Vec<Finding> {
 
 fn old_addresses(own_records: &RegionMap, replies: &[RegionsReply]) -> Vec<Finding> {
     let outdated = |region: &Region| {
+        let addresses = |region: &Region| BTreeSet::from_iter(region.addresses.clone());
         let is_old = |reply: &&RegionsReply| {
-            let known = reply
-                .map
-                .get(region.id)
-                .map(|known| known.addresses.iter().collect::<BTreeSet<_>>());
-            reply.region.is_some() && known != Some(region.addresses.iter().collect())
+            reply.map.get(region.id).map(addresses) != Some(addresses(region))
         };
-        let wrong: BTreeSet<RegionId> = replies
-            .iter()
-            .filter(is_old)
-            .filter_map(|reply| reply.region)
-            .filter(|id| *id != region.id)
-            .collect();
+        let mut wrong =
+            BTreeSet::from_iter(replies.iter().filter(is_old).filter_map(|it| it.region));
+        wrong.remove(&region.id);
         let wrong: Vec<String> = wrong.iter().map(RegionId::to_string).collect();
         (!wrong.is_empty()).then(|| Finding {
             rule: "region_addresses_old",

@@ -63,13 +63,16 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
         return run_in_regions(session, args, map);
     }
     let findings = rules::diagnose(&survey);
-    let printed = if session.out.json {
-        writeln!(io::stdout(), "{}", document(&survey, &findings))
-    } else {
-        write!(io::stdout(), "{}", report(&survey, &findings))
-    };
-    let urgent = findings.iter().any(|finding| finding.level == Level::Now);
-    if urgent { Err(Failure::Silent) } else { Ok(printed?) }
+    let document = document(&survey, &findings);
+    print(session, &report(&survey, &findings), &document)
+}
+
+/// Fails if the document is not healthy, even if the output cannot be written.
+fn print(session: &Session, text: &str, document: &Value) -> Result<(), Failure> {
+    let mut out = io::stdout();
+    let printed =
+        if session.out.json { writeln!(out, "{document}") } else { write!(out, "{text}") };
+    if document["healthy"] == true { Ok(printed?) } else { Err(Failure::Silent) }
 }
 
 /// One report for each region, and one for what is wrong between them.
@@ -99,21 +102,12 @@ fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(
         places.extend(found.iter().map(|finding| (finding.level, format!("region {}", region.id))));
     }
     let is_healthy = places.iter().all(|(level, _)| *level != Level::Now);
-    let printed = match session.out.json {
-        true => writeln!(
-            io::stdout(),
-            "{}",
-            json!({"healthy": is_healthy, "nodes": nodes, "findings": findings})
-        ),
-        false => write!(
-            io::stdout(),
-            "{text}all {} regions together:\n{}{}",
-            states.len(),
-            if between.is_empty() { String::new() } else { findings_text(&between) + "\n" },
-            verdict(&places)
-        ),
-    };
-    if is_healthy { Ok(printed?) } else { Err(Failure::Silent) }
+    text += &format!("all {} regions together:\n", states.len());
+    if !between.is_empty() {
+        text += &(findings_text(&between) + "\n");
+    }
+    text += &verdict(&places);
+    print(session, &text, &json!({"healthy": is_healthy, "nodes": nodes, "findings": findings}))
 }
 
 /// The last line for several regions. It names the places of the most urgent findings.

@@ -131,11 +131,8 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
     let key = match get.keys.target().ok_or_else(key_or_prefix)? {
         Target::Key(key) => get.backslashes.key("KEY", key, get.hex)?,
         Target::Prefix(prefix) => {
-            return scan::get_prefix(
-                session,
-                get,
-                &get.backslashes.bound("PREFIX", prefix, get.hex)?,
-            );
+            let prefix = get.backslashes.bound("PREFIX", prefix, get.hex)?;
+            return scan::get_prefix(session, get, &prefix);
         }
     };
     let snapshot = queries::snapshot(session, get.snapshot, &key, false)?;

@@ -16,12 +16,8 @@ use std::io;
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let name = lock::name(&args.name, args.backslashes)?;
     if let Some(value) = &args.value {
-        return lock::hold(
-            session,
-            &name,
-            &args.backslashes.value("VALUE", value, false)?,
-            &args.holding,
-        );
+        let value = args.backslashes.value("VALUE", value, false)?;
+        return lock::hold(session, &name, &value, &args.holding);
     }
     let election = Election::new(&name);
     let out = session.out;

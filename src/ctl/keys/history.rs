@@ -21,14 +21,12 @@ const ATTEMPTS: u32 = 3;
 pub fn run(session: &mut Session, args: &History) -> Result<(), Failure> {
     match (&args.action, &args.key) {
         (Some(HistoryAction::Trim { seq }), _) => trim(session, *seq),
-        (None, Some(key)) => {
-            versions(session, args, &args.backslashes.key("KEY", key, args.hex)?, args.times)
-        }
+        (None, Some(key)) => versions(session, args, &args.backslashes.key("KEY", key, args.hex)?),
         (None, None) => Err(Failure::Usage("expected a KEY, or trim SEQ".into())),
     }
 }
 
-fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> Result<(), Failure> {
+fn versions(session: &mut Session, args: &History, key: &[u8]) -> Result<(), Failure> {
     let as_json = session.out.json;
     let most = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     let client = session.client_for(key)?;
@@ -48,7 +46,7 @@ fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> R
              history of the keys that it moves"
         );
     }
-    let timeline = if times || as_json {
+    let timeline = if args.times || as_json {
         queries::timeline(client, SequenceNumber::ZERO)?
     } else {
         TimelineView::default()
@@ -61,7 +59,7 @@ fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> R
             let mut document = document(version, args.hex);
             document["time"] = time.into();
             writeln!(out, "{}", Line(&document))?;
-        } else if times {
+        } else if args.times {
             writeln!(out, "{}\t{}", time.as_deref().unwrap_or("-"), text(version, args.hex))?;
         } else {
             writeln!(out, "{}", text(version, args.hex))?;

@@ -12,7 +12,7 @@
 //! - If the lock is lost, this also holds for the command's descendants in other groups.
 //! - The main thread sends no request while the command runs, so a network that hangs cannot delay
 //!   the signals.
-#![allow(clippy::disallowed_methods, reason = "a tool starts threads")]
+#![allow(clippy::disallowed_methods, reason = "a tool times itself")]
 
 use super::lease::note_raised_ttl;
 use crate::cli::args::{Holding, Lock as Args};
@@ -25,6 +25,7 @@ use crate::text::escapes;
 use crate::text::output::Failure;
 use crate::text::readable::{quote, show};
 use beachdb_client::{ErrorCode, LeaseState, Lock};
+use beachdb_env::os;
 use serde_json::json;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -88,11 +89,12 @@ fn acquire(
     let wait = args.wait.unwrap_or(Duration::MAX);
     let mut sibling = client.sibling();
     let (done, is_done) = mpsc::channel();
-    spawn(move || {
+    let started = os::spawn("lock".into(), move || {
         // After a signal there is no receiver.
         drop(done.send(contender.try_acquire(&mut sibling, wait)));
         signals::wake();
-    })?;
+    });
+    started.map_err(|e| not_started("cannot start a thread", &e))?;
     loop {
         if let Ok(acquired) = is_done.try_recv() {
             let busy = || format!("{} is held by another client", quote(name));
@@ -188,9 +190,4 @@ fn hold_while_running(lock: &Lock, args: &Holding, signals: &Signals) -> Result<
     let failure = lost(lock, "; the command was stopped, and may have done a part of its work");
     job.stop(if is_gone(lock) { grace.min(SHORT_GRACE) } else { grace });
     Err(failure)
-}
-
-fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
-    let spawned = std::thread::Builder::new().spawn(work);
-    spawned.map(drop).map_err(|e| not_started("cannot start a thread", &e))
 }

@@ -6,11 +6,11 @@
 use nix::sys::signal::{self, SaFlags, SigAction, SigHandler, SigSet, Signal};
 
 /// Installed handlers. Dropping this value restores the former ones.
-pub(super) struct Handlers(Vec<(Signal, SigHandler)>);
+pub(crate) struct Handlers(Vec<(Signal, SigHandler)>);
 
 impl Handlers {
     /// Installs `handler` for each signal, unless `keeps` accepts the signal's present handler.
-    pub fn install(
+    pub(super) fn install(
         signals: &[Signal],
         handler: extern "C" fn(i32),
         keeps: fn(Signal, SigHandler) -> bool,

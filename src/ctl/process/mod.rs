@@ -2,7 +2,7 @@
 
 mod family;
 mod guard;
-mod handlers;
+pub(crate) mod handlers;
 pub(crate) mod job;
 pub(crate) mod removal;
 pub mod screen;

@@ -1,4 +1,4 @@
-//! [`RemovalOnSignal`]: removes a temporary file if a signal ends the program.
+//! Removes a temporary file if a signal ends the program.
 
 use super::handlers::{self, Handlers};
 use nix::sys::signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGXFSZ, SigHandler};
@@ -10,21 +10,14 @@ use std::sync::RwLock;
 /// The file to remove. It changes only while no handler is installed.
 static PATH: RwLock<Option<CString>> = RwLock::new(None);
 
-/// The installed signal handlers. Only one value exists at a time.
-pub(crate) struct RemovalOnSignal {
-    _handlers: Handlers,
-}
+/// Removes the file at a signal, until the result is dropped. Only one result exists at a time. A
+/// signal that is ignored, as under `nohup`, remains ignored.
+pub(crate) fn on_signal(path: &Path) -> Handlers {
+    let path = CString::new(path.as_os_str().as_bytes()).expect("a file has this name");
+    *PATH.write().expect("no holder panics") = Some(path);
 
-impl RemovalOnSignal {
-    /// A signal that is ignored, as under `nohup`, remains ignored.
-    pub fn of(path: &Path) -> Self {
-        let path = CString::new(path.as_os_str().as_bytes()).expect("a file has this name");
-        *PATH.write().expect("no holder panics") = Some(path);
-
-        let signals = [SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGXFSZ];
-        let keeps = |_, before| matches!(before, SigHandler::SigIgn);
-        Self { _handlers: Handlers::install(&signals, remove_and_end, keeps) }
-    }
+    let keeps = |_, before| matches!(before, SigHandler::SigIgn);
+    Handlers::install(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGXFSZ], remove_and_end, keeps)
 }
 
 /// The signal still ends the program, so that a shell stops its script after Ctrl-C.

@@ -34,7 +34,7 @@ pub fn check<'a>(
     if let Some(unknown) = args.text.iter().find(|name| !has(name)) {
         return Err(format!("--text: {} has no column {unknown:?}", lines.name()));
     }
-    let mut pass = FirstPass::new(Sheet::new(layout, table, args), args, summary);
+    let mut pass = FirstPass::new(Sheet::new(layout, table, args), summary);
     while lines.advance()? {
         pass.add(lines).map_err(|(line, why)| lines.at_line(line, &why))?;
         progress.follow(lines);
@@ -49,7 +49,6 @@ pub fn check<'a>(
 /// What the reading has found so far.
 struct FirstPass<'a> {
     sheet: Sheet<'a>,
-    args: &'a Csv,
     /// A record of at most so many bytes is certainly short enough.
     short_record_bytes: usize,
     summary: Summary,
@@ -83,11 +82,10 @@ struct Findings {
 }
 
 impl<'a> FirstPass<'a> {
-    fn new(sheet: Sheet<'a>, args: &'a Csv, mut summary: Summary) -> Self {
-        summary.warnings = sheet.layout().warnings.clone();
-        let evidence = vec![Evidence::default(); sheet.columns().len()];
+    fn new(sheet: Sheet<'a>, mut summary: Summary) -> Self {
+        summary.warnings = sheet.layout.warnings.clone();
+        let evidence = vec![Evidence::default(); sheet.columns.len()];
         Self {
-            args,
             short_record_bytes: MAX_VALUE_BYTES.saturating_sub(sheet.framing_bytes())
                 / MAX_ESCAPE_BYTES,
             sheet,
@@ -101,7 +99,7 @@ impl<'a> FirstPass<'a> {
     fn add(&mut self, lines: &TextLines) -> Result<(), BadRow> {
         self.sheet.add_line(lines);
         let Self { sheet, summary, findings, .. } = self;
-        let (record, line) = sheet.record();
+        let (record, line) = (&sheet.record, sheet.first_line);
         let at = |why: String| (line, why);
         let cells = match sheet.entry().map_err(at)? {
             Entry::Nothing => return Ok(()),
@@ -124,24 +122,24 @@ impl<'a> FirstPass<'a> {
         }
         findings.add_key(sheet, &cells, &key, &mut summary.warnings).map_err(at)?;
         findings.add_cells(sheet, &cells, &mut summary.warnings);
-        if self.args.quotes.is_none()
-            && SEPARATORS_WITHOUT_QUOTES.contains(&sheet.layout().separator)
+        if sheet.args.quotes.is_none()
+            && SEPARATORS_WITHOUT_QUOTES.contains(&sheet.layout.separator)
         {
-            findings.check_quotes(sheet.layout(), line, &cells)?;
+            findings.check_quotes(&sheet.layout, line, &cells)?;
         }
-        findings.add_shape(sheet.layout(), line, &cells).map_err(at)
+        findings.add_shape(&sheet.layout, line, &cells).map_err(at)
     }
 
     /// Fails if the rows are invalid as a whole.
     fn check_end(&mut self) -> Result<(), BadRow> {
         self.sheet.check_end()?;
-        if let (Some((line, first)), None) = (self.findings.total.take(), self.args.total) {
+        if let (Some((line, first)), None) = (self.findings.total.take(), self.sheet.args.total) {
             let advice = "use --total skip if it is a sum, or --total keep to load it";
             return Err((line, format!("the last row begins with {first:?}; {advice}")));
         }
         // An unquoted separator moves the later cells, which is invisible if the last one is empty.
         match self.findings.too_wide.filter(|_| self.findings.is_ragged) {
-            Some((line, count)) => Err((line, self.sheet.layout().too_wide(count))),
+            Some((line, count)) => Err((line, self.sheet.layout.too_wide(count))),
             None => Ok(()),
         }
     }
@@ -161,7 +159,7 @@ impl<'a> FirstPass<'a> {
             sheet.encode(&Vec::from_iter(cells), &mut row).map(|()| row).map_err(|why| (*line, why))
         };
         let sample = sample.iter().map(encoded).collect::<Result<_, _>>()?;
-        let used = sheet.columns().iter().zip(&findings.evidence).filter(|(_, e)| !e.is_empty());
+        let used = sheet.columns.iter().zip(&findings.evidence).filter(|(_, e)| !e.is_empty());
         let columns =
             used.map(|(column, _)| (column.name.clone(), column.column_type.name().into()));
         let columns = columns.collect();
@@ -170,18 +168,18 @@ impl<'a> FirstPass<'a> {
     }
 
     fn choose_types(&mut self) -> Result<(), BadRow> {
-        let given = self.args.decimal;
-        let separator = self.sheet.layout().separator;
+        let Self {
+            sheet: Sheet { layout, columns, args, has_marks, .. }, findings, summary, ..
+        } = self;
+        let (given, separator, warnings) = (args.decimal, layout.separator, &mut summary.warnings);
         let mut open = Vec::new();
-        for index in 0..self.sheet.columns().len() {
-            let column = &self.sheet.columns()[index];
-            if self.args.text.iter().any(|text| same_name(text, &column.name)) {
+        for (column, evidence) in columns.iter_mut().zip(&findings.evidence) {
+            if args.text.iter().any(|text| same_name(text, &column.name)) {
                 continue;
             }
             // Other writers also quote names, but only `table scan` writes nothing but JSON without
             // quotes.
-            let evidence = &self.findings.evidence[index];
-            let is_typed = self.sheet.layout().typed.get(column.at) == Some(&true)
+            let is_typed = layout.typed.get(column.at) == Some(&true)
                 && separator == ','
                 && given.is_none()
                 && !evidence.is_not_typed
@@ -190,25 +188,21 @@ impl<'a> FirstPass<'a> {
                 if csv::needs_quotes(&column.name, separator) {
                     let name = &column.name;
                     let warning = format!("each cell of column {name:?} has its own JSON type");
-                    self.summary.warnings.push(warning + "; to keep the text, use --text");
+                    warnings.push(warning + "; to keep the text, use --text");
                 }
-                self.sheet.set_type(index, ColumnType::Typed);
-            } else if !self.sheet.has_marks || !evidence.has_needless_quotes {
-                open.push(index);
+                column.column_type = ColumnType::Typed;
+            } else if !*has_marks || !evidence.has_needless_quotes {
+                open.push((column, evidence));
             }
         }
-        let mut shown =
-            open.iter().filter_map(|index| self.findings.evidence[*index].shown_decimal());
+        let mut shown = open.iter().filter_map(|(_, evidence)| evidence.shown_decimal());
         let of_file = shown.next().filter(|first| shown.all(|other| other == *first));
         // In a comma-separated file, `"1,2"` may be a list.
         let of_file = of_file.filter(|mark| *mark == Decimal::Point || separator != ',');
-        for (mark, key) in cells::DECIMALS.into_iter().zip(&mut self.findings.doubtful_keys) {
+        for (mark, key) in cells::DECIMALS.into_iter().zip(&mut findings.doubtful_keys) {
             key.take().filter(|_| given.or(of_file) != Some(mark)).map_or(Ok(()), Err)?;
         }
-        let warnings = &mut self.summary.warnings;
-        for index in open {
-            let column = &self.sheet.columns()[index];
-            let evidence = &self.findings.evidence[index];
+        for (column, evidence) in open {
             let name = &column.name;
             let column_type =
                 evidence.column_type(given, of_file, separator).map_err(|(line, cell)| {
@@ -225,7 +219,7 @@ impl<'a> FirstPass<'a> {
                     "column {name:?} is text, because line {line} has {cell}{advice}"
                 ));
             }
-            self.sheet.set_type(index, column_type);
+            column.column_type = column_type;
         }
         Ok(())
     }
@@ -242,7 +236,7 @@ impl Findings {
         key: &[Part],
         warnings: &mut Warnings,
     ) -> Result<(), String> {
-        let (_, line) = sheet.record();
+        let line = sheet.first_line;
         for ((column, at), part) in sheet.key_columns().zip(key) {
             let text = cells[at].text;
             parts::note_change(warnings, line, column, at, text, part)?;
@@ -262,8 +256,8 @@ impl Findings {
     }
 
     fn add_cells(&mut self, sheet: &Sheet, cells: &[Cell], warnings: &mut Warnings) {
-        let ((_, line), layout) = (sheet.record(), sheet.layout());
-        for (column, evidence) in sheet.columns().iter().zip(&mut self.evidence) {
+        let (line, layout) = (sheet.first_line, &sheet.layout);
+        for (column, evidence) in sheet.columns.iter().zip(&mut self.evidence) {
             match sheet.cell(cells, column) {
                 Some(cell) if cell.text.is_empty() => evidence.has_empty_text = true,
                 Some(cell) => {
@@ -349,13 +343,13 @@ fn joins_rows(layout: &Layout, cell: &Cell) -> bool {
 
 /// How the file was understood.
 fn describe(sheet: &Sheet) -> String {
-    let layout = sheet.layout();
-    let header = match layout.header_line() {
-        Some(line) => format!("header in line {line}"),
+    let layout = &sheet.layout;
+    let header = match &layout.header {
+        Some((line, _)) => format!("header in line {line}"),
         None => "no header".to_owned(),
     };
     let comma = ColumnType::Number(Decimal::Comma);
-    let has_commas = sheet.columns().iter().any(|column| column.column_type == comma);
+    let has_commas = sheet.columns.iter().any(|column| column.column_type == comma);
     let decimal = if has_commas { ", decimal commas" } else { "" };
     format!("CSV, separated by {:?}, {header}{decimal}", layout.separator)
 }

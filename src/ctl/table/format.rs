@@ -11,35 +11,23 @@ const SAMPLE_ROWS: u64 = 5;
 
 /// What the check of any kind of file has found so far.
 pub struct Summary {
-    rows: u64,
-    keys: Option<RepeatedKeys>,
-    /// What the user may not expect.
+    /// The number of valid rows.
+    pub rows: u64,
+    pub keys: RepeatedKeys,
     pub warnings: Warnings,
 }
 
 impl Summary {
     /// With `keeps_last`, rows may have the same key.
     pub fn new(keeps_last: bool) -> Self {
-        Self { rows: 0, keys: RepeatedKeys::unless(keeps_last), warnings: Warnings::default() }
+        Self { rows: 0, keys: RepeatedKeys::new(keeps_last), warnings: Warnings::default() }
     }
 
     /// Counts a valid row, and returns whether it belongs to the sample.
     pub fn add(&mut self, line: u64, encoded_key: &[u8], content: &[u8]) -> Result<bool, String> {
-        if let Some(keys) = &mut self.keys {
-            keys.add(line, encoded_key, content)?;
-        }
+        self.keys.add(line, encoded_key, content)?;
         self.rows += 1;
         Ok(self.rows <= SAMPLE_ROWS)
-    }
-
-    /// Fails if a row of the file `name` would replace another one.
-    pub fn check_keys(&mut self, name: &str) -> Result<(), String> {
-        self.keys.take().map_or(Ok(()), |keys| keys.check(name))
-    }
-
-    /// The number of valid rows.
-    pub const fn rows(&self) -> u64 {
-        self.rows
     }
 }
 
@@ -53,7 +41,6 @@ pub struct Checked<'a> {
     pub columns: Vec<(String, String)>,
     /// The first rows.
     pub sample: Vec<FileRow>,
-    /// The number of rows, and the warnings.
     pub summary: Summary,
 }
 

@@ -34,7 +34,7 @@ pub struct Layout {
     /// The header has a name without quotes.
     pub has_plain_name: bool,
     /// The line and the cells of the header, if the file has one.
-    header: Option<(usize, Vec<String>)>,
+    pub header: Option<(usize, Vec<String>)>,
     /// The lines before this one are the title and the header.
     pub first_row_line: u64,
     /// The name of each column; `None` if the column is skipped. Columns of the key are spelled as
@@ -55,7 +55,6 @@ struct Candidate {
     cells: Vec<String>,
     /// For each cell, whether it is in quotes.
     quoted: Vec<bool>,
-    has_plain_cell: bool,
 }
 
 impl Candidate {
@@ -103,11 +102,6 @@ impl Layout {
             false => head.layout_by_columns(&records),
         };
         found.map_err(|why| format!("{}: {why}", input.name))
-    }
-
-    /// The line where the header begins.
-    pub fn header_line(&self) -> Option<usize> {
-        self.header.as_ref().map(|(line, _)| *line)
     }
 
     /// Whether a record below the header repeats it, as in files that were joined. If the header
@@ -188,7 +182,6 @@ impl Head<'_> {
             end: line + more_lines + 1,
             separator,
             quoted: cells.iter().map(|cell| cell.is_quoted).collect(),
-            has_plain_cell: cells.iter().any(|cell| !cell.is_quoted && !cell.text.is_empty()),
             cells: cells.iter().map(|cell| cell.text.to_owned()).collect(),
         })
     }
@@ -211,6 +204,10 @@ impl Head<'_> {
                 self.table.key_text(),
                 excerpt(&cells.map_or_else(|| self.lines[first].clone(), |cells| cells.join(", ")))
             ));
+        };
+        let both = |one: &Candidate, other: usize| {
+            let one = one.line + 1;
+            Err(format!("both line {one} and line {other} could be the header; use --header-line"))
         };
         let mut doubt = None;
         for rival in headers {
@@ -247,11 +244,7 @@ impl Head<'_> {
                 header = rival;
                 doubt = None;
             } else if other == own && (above == 0 || follows_label) {
-                let one = header.line + 1;
-                let other = rival.line + 1;
-                return Err(format!(
-                    "both line {one} and line {other} could be the header; use --header-line"
-                ));
+                return both(header, rival.line + 1);
             } else if other >= own {
                 doubt.get_or_insert(rival.line + 1);
             }
@@ -259,10 +252,7 @@ impl Head<'_> {
         let mut layout = self.layout(header, true, &header.cells)?;
         if let Some(line) = doubt {
             if !self.is_key(&header.cells[0]) {
-                let one = header.line + 1;
-                return Err(format!(
-                    "both line {one} and line {line} could be the header; use --header-line"
-                ));
+                return both(header, line);
             }
             layout.warnings.push(format!(
                 "line {line} also names the key, and is loaded as a row; if it is the header, use --header-line {line}"
@@ -346,7 +336,7 @@ impl Head<'_> {
             separator: top.separator,
             typed: if has_marks { top.quoted.clone() } else { Vec::new() },
             row_mark: self.row_mark(top),
-            has_plain_name: is_header && top.has_plain_cell,
+            has_plain_name: is_header && has_plain_cell(top.quoted_cells()),
             header: is_header.then(|| (top.line + 1, top.cells.clone())),
             first_row_line: 1 + if is_header { top.end } else { top.line } as u64,
             names: self.column_names(names, has_marks && self.args.columns.is_empty())?,
@@ -418,11 +408,15 @@ impl RowMark {
     fn is_on<'a>(
         self,
         table: &Table,
-        mut cells: impl Iterator<Item = (&'a str, bool)> + Clone,
+        cells: impl Iterator<Item = (&'a str, bool)> + Clone,
     ) -> bool {
         cells.clone().all(|(text, is_quoted)| is_quoted || !is_key_name(table, text))
-            && (self.has_typed_column || cells.any(|(text, quoted)| !quoted && !text.is_empty()))
+            && (self.has_typed_column || has_plain_cell(cells))
     }
+}
+
+fn has_plain_cell<'a>(mut cells: impl Iterator<Item = (&'a str, bool)>) -> bool {
+    cells.any(|(text, is_quoted)| !is_quoted && !text.is_empty())
 }
 
 /// The first of the records with the most cells.

@@ -7,8 +7,7 @@
 
 use super::format::{Checked, Summary};
 use super::grid::{Grid, Kinds, Style};
-use super::layout::Layout;
-use super::layout::MAX_ROW_BYTES;
+use super::layout::{Layout, MAX_ROW_BYTES};
 use super::visible::{visible, visible_json};
 use super::{first_pass, ndjson};
 use crate::bulk::chunks::Chunks;
@@ -41,7 +40,7 @@ pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
 pub fn check<'a>(input: &Input, table: &'a Table, args: &'a Load) -> Result<Checked<'a>, String> {
     let is_json = args.ndjson || args.csv == Csv::default() && ndjson::is_json(input)?;
     let layout = (!is_json).then(|| Layout::find(input, table, &args.csv)).transpose()?;
-    let mut progress = Progress::new("checked", Some(input.bytes));
+    let mut progress = Progress::new("load", "checked", Some(input.bytes));
     let (mut lines, summary) = (input.lines(MAX_ROW_BYTES)?, Summary::new(args.keep_last));
     let mut checked = match layout {
         Some(layout) => {
@@ -49,8 +48,8 @@ pub fn check<'a>(input: &Input, table: &'a Table, args: &'a Load) -> Result<Chec
         }
         None => ndjson::check(&mut lines, table, summary, &mut progress)?,
     };
-    checked.summary.check_keys(&input.name)?;
-    if checked.summary.rows() == 0 {
+    checked.summary.keys.check(&input.name)?;
+    if checked.summary.rows == 0 {
         checked.summary.warnings.push("the file has no rows".to_owned());
     }
     Ok(checked)
@@ -61,7 +60,7 @@ fn print_dry_run(checked: &Checked<'_>, table: &Table, is_json: bool) -> Result<
     let key = key.map(|part| (part.name.clone(), format!("key, {}", part.part_type)));
     let columns: Vec<(String, String)> = key.chain(checked.columns.iter().cloned()).collect();
     let sample = checked.sample_rows(table)?;
-    let rows = checked.summary.rows();
+    let rows = checked.summary.rows;
     let mut out = io::stdout().lock();
     if is_json {
         let columns: Value =

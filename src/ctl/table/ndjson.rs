@@ -64,7 +64,7 @@ pub fn check<'a>(
         let types = Vec::from_iter(types.get(name).into_iter().flatten().copied());
         (name.clone(), types.join(" or "))
     };
-    let columns = names.names().iter().map(column).collect();
+    let columns = names.names.iter().map(column).collect();
     Ok(Checked { format: Box::new(format), description: "NDJSON".into(), columns, sample, summary })
 }
 

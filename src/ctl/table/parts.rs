@@ -56,8 +56,8 @@ pub fn note_change(
     written: &str,
     part: &Part,
 ) -> Result<(), String> {
-    match part {
-        Part::Int(_) if !is_plain_int(written) => {}
+    let number = match part {
+        Part::Int(number) if !is_plain_int(written) => number,
         Part::Bytes(_)
             if written.replace(r"\\", "").split('\\').skip(1).any(|it| !it.starts_with('x')) =>
         {
@@ -69,11 +69,11 @@ pub fn note_change(
             ));
         }
         _ => return Ok(()),
-    }
+    };
     warnings.add("to keep the text, use a key of the type text", at, || {
         let name = &column.name;
         let written = excerpt(written);
-        format!("the key's part {name:?}: {written} in line {line} is stored as {}", shown(part))
+        format!("the key's part {name:?}: {written} in line {line} is stored as {number}")
     });
     Ok(())
 }
@@ -82,15 +82,6 @@ pub fn note_change(
 fn is_plain_int(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     text == "0" || !digits.starts_with('0') && digits.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// A part for a message.
-fn shown(part: &Part) -> String {
-    match part {
-        Part::Text(text) => excerpt(text),
-        Part::Bytes(bytes) => excerpt(&String::from_utf8_lossy(bytes)),
-        Part::Int(number) => number.to_string(),
-    }
 }
 
 pub(super) fn json_string(text: &str) -> Box<RawValue> {

@@ -25,7 +25,7 @@ const MAX_REPORTED_KEYS: u64 = 5;
 /// row.
 #[derive(Default)]
 pub struct ColumnNames {
-    names: Vec<String>,
+    pub names: Vec<String>,
     known: BTreeSet<String>,
 }
 
@@ -45,11 +45,6 @@ impl ColumnNames {
             before = Some(name);
         }
         true
-    }
-
-    /// In their order.
-    pub fn names(&self) -> &[String] {
-        &self.names
     }
 }
 

@@ -2,8 +2,7 @@
 
 use super::cells::{self, ColumnType};
 use super::csv::{self, Cell};
-use super::layout::Layout;
-use super::layout::MAX_ROW_BYTES;
+use super::layout::{Layout, MAX_ROW_BYTES};
 use super::parts;
 use crate::bulk::chunks::{FileRow, Format};
 use crate::bulk::record::Record;
@@ -30,7 +29,6 @@ pub enum Entry<'a> {
 pub struct Column {
     /// Its position among the cells.
     pub at: usize,
-    /// Its name.
     pub name: String,
     /// Its name as JSON, and a colon.
     label: String,
@@ -41,14 +39,16 @@ pub struct Column {
 /// One reading of a CSV file.
 pub struct Sheet<'a> {
     table: &'a Table,
-    args: &'a Csv,
-    layout: Layout,
+    pub args: &'a Csv,
+    pub layout: Layout,
     /// The position of each part of the key among the cells.
     key_cells: Vec<usize>,
-    columns: Vec<Column>,
-    record: Record,
+    /// The columns that are not a part of the key.
+    pub columns: Vec<Column>,
+    /// The last record.
+    pub record: Record,
     /// Where `record` begins.
-    first_line: u64,
+    pub first_line: u64,
     /// Needless quotes mark text, because the file does not quote every cell.
     pub has_marks: bool,
 }
@@ -72,29 +72,9 @@ impl<'a> Sheet<'a> {
         Self { table, args, layout, key_cells, columns, record, first_line: 0, has_marks }
     }
 
-    /// The separator and the header.
-    pub const fn layout(&self) -> &Layout {
-        &self.layout
-    }
-
-    /// The columns that are not a part of the key.
-    pub fn columns(&self) -> &[Column] {
-        &self.columns
-    }
-
-    /// Sets the type of the column with this position in [`Sheet::columns`].
-    pub fn set_type(&mut self, column: usize, column_type: ColumnType) {
-        self.columns[column].column_type = column_type;
-    }
-
     /// Each part of the key, and its position among the cells.
     pub fn key_columns(&self) -> impl Iterator<Item = (&KeyColumn, usize)> {
         self.table.key().iter().zip(self.key_cells.iter().copied())
-    }
-
-    /// The last record, and its first line.
-    pub const fn record(&self) -> (&Record, u64) {
-        (&self.record, self.first_line)
     }
 
     /// Adds the last line of `lines`. [`Sheet::entry`] then returns what it has completed.

@@ -34,7 +34,7 @@ fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, Stri
         assert!(sample.get(count).is_none_or(|s| (&s.key, &s.value) == (&row.key, &row.value)));
         count += 1;
     }
-    assert_eq!(count as u64, summary.rows());
+    assert_eq!(count as u64, summary.rows);
     Ok((rows, summary.warnings.lines().join("\n")))
 }
 

@@ -205,14 +205,9 @@ impl TextLines {
         format!("{} line {line}: {why}", self.name)
     }
 
-    /// Whether the last line read has no end, so that it may be a part of one.
-    pub fn is_cut(&self) -> bool {
-        self.number > 0 && self.last == LineEnd::None
-    }
-
-    /// What to tell the user if the file may be a part of one.
+    /// What to tell the user if the last line has no end, so that the file may be a part of one.
     pub fn truncation_warning(&self) -> Option<String> {
-        let line = self.is_cut().then_some(self.number)?;
+        let line = (self.number > 0 && self.last == LineEnd::None).then_some(self.number)?;
         Some(format!(
             "line {line}, the last one, does not end with a newline; check that the file is complete"
         ))
@@ -291,7 +286,7 @@ mod tests {
             assert_eq!(read.is_ok(), is_short, "{text:?}: {read:?}");
         }
         let mut long = lines(&[b'1'; 100], 4);
-        assert!(long.advance().is_err() && !long.is_cut());
+        assert!(long.advance().is_err() && long.truncation_warning().is_none());
         let why = lines(b"1\r2\r3\r4\r5\r", 4).advance().unwrap_err();
         assert!(why.starts_with("test line 1: longer ") && why.contains("returns alone"), "{why}");
     }

@@ -4,7 +4,7 @@
 //! - A file gets its name only after it is complete and durable. Only its owner can read it.
 //! - An existing file is never replaced.
 
-use crate::process::removal::RemovalOnSignal;
+use crate::process::{handlers::Handlers, removal};
 use crate::text::output::{Failure, make_stdout_private};
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -25,7 +25,7 @@ pub(super) struct Destination {
 struct Rename {
     from: TempPath,
     to: PathBuf,
-    _removal: RemovalOnSignal,
+    _removal: Handlers,
 }
 
 impl Destination {
@@ -65,7 +65,7 @@ impl Destination {
             kind => not_created(&name, &kind),
         });
         let (file, from) = temporary?.into_parts();
-        let rename = Rename { _removal: RemovalOnSignal::of(&from), from, to: path.to_owned() };
+        let rename = Rename { _removal: removal::on_signal(&from), from, to: path.to_owned() };
         Ok(Self { file, name, bytes: 0, rename: Some(rename) })
     }
 

@@ -44,18 +44,14 @@ pub(super) fn run(session: &mut Session, args: &Balance) -> Result<(), Failure> 
         before.iter().zip(&after).filter(|(a, b)| a != b)
     {
         if args.yes {
-            session
-                .regions()?
-                .client(*region)?
-                .admin(&AdminRequest::Transfer(Some(NodeId(*to))))?;
+            let transfer = AdminRequest::Transfer(Some(NodeId(*to)));
+            session.regions()?.client(*region)?.admin(&transfer)?;
         }
-        let text = format!(
-            "{}region {region}: from node {from} to node {to}",
-            if args.yes { "OK " } else { "" }
-        );
+        let ok = if args.yes { "OK " } else { "" };
+        let document = json!({"region": region, "from": from, "to": to, "done": args.yes});
         session
             .out
-            .line(&text, &json!({"region": region, "from": from, "to": to, "done": args.yes}))?;
+            .line(&format!("{ok}region {region}: from node {from} to node {to}"), &document)?;
     }
     if before == after {
         eprintln!("beachctl: no transfer would spread the leaders more evenly");

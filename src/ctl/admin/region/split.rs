@@ -39,8 +39,7 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
             "region {parent} begins at this key already; see beachctl region list"
         )));
     }
-    let state =
-        RegionState { survey: collect::take(&session.at(parent, region.endpoints())), region };
+    let state = RegionState { survey: collect::take(&session.in_region(&region)), region };
     if let Some(leader) =
         args.leader.filter(|leader| state.members().iter().all(|member| member.node != *leader))
     {
@@ -53,20 +52,15 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
     print_consequences(parent, &key);
     let mut result = json!({"parent": parent, "child": null, "kept_bytes": kept, "moved_bytes": moved, "leader": null});
     if args.dry_run {
-        return Ok(session.out.line(
-            &format!("OK region {parent} can be split at {}", show(&key, false)),
-            &result,
-        )?);
+        let text = format!("OK region {parent} can be split at {}", show(&key, false));
+        return Ok(session.out.line(&text, &result)?);
     }
     if !args.yes {
         return Err(Failure::Usage("nothing was changed; add --yes to confirm the split".into()));
     }
     let highest = map.iter().map(|region| region.id).max().unwrap_or(RegionId::FIRST);
-    let reserved = session
-        .regions()?
-        .client(RegionId::FIRST)?
-        .change_regions(RegionRequest::Reserve(highest))?;
-    let child = RegionId(reserved.last_seq.0);
+    let first = session.regions()?.client(RegionId::FIRST)?;
+    let child = RegionId(first.change_regions(RegionRequest::Reserve(highest))?.last_seq.0);
     let request =
         RegionRequest::Split { key: &key, child, leader: NodeId(args.leader.unwrap_or_default()) };
     match slowly(session.regions()?.client(parent)?, request) {
@@ -139,11 +133,9 @@ fn check(session: &Session, state: &RegionState, key: &[u8]) -> Result<Written, 
         }
     };
     let of_leader = ask(leader)?;
-    state
-        .survey
-        .answers()
-        .filter(|(node, _)| *node != leader)
-        .try_for_each(|(node, _)| ask(node).map(drop))?;
+    for (node, _) in state.survey.answers().filter(|(node, _)| *node != leader) {
+        ask(node)?;
+    }
     Ok(of_leader)
 }
 
@@ -196,8 +188,8 @@ fn wait_for_leader(
     let until = Instant::now() + ELECTION_TIMEOUT;
     loop {
         let known = session.regions()?.client(parent)?.regions().ok();
-        let endpoints = known.and_then(|known| known.map.get(child).map(|child| child.endpoints()));
-        let survey = endpoints.map(|endpoints| collect::take(&session.at(child, endpoints)));
+        let record = known.as_ref().and_then(|known| known.map.get(child));
+        let survey = record.map(|child| collect::take(&session.in_region(child)));
         if let Some((leader, _)) = survey.as_ref().and_then(Survey::leader) {
             return Ok(leader);
         }
