@@ -35,7 +35,6 @@ use destination::{Destination, NO_BACKUP, not_written};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// `backup`.
 pub fn run(session: &mut Session, args: &Backup) -> Result<(), Failure> {
     let out = session.out;
     let is_stdout = args.file.as_os_str() == "-";

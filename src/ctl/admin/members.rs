@@ -14,7 +14,6 @@ use beachdb_terminal::text::or_dash;
 use serde_json::json;
 use std::io::Write;
 
-/// `member …`.
 pub fn run(session: &mut Session, command: &Member) -> Result<(), Failure> {
     if matches!(command, Member::Add(_) | Member::Promote(_) | Member::Remove(_)) {
         regions::require_one(
@@ -143,7 +142,6 @@ fn replace(session: &mut Session, args: &Replace) -> Result<(), Failure> {
     Ok(session.out.line(&text, &json!({"node": node, "index": index, "replaced": is_replaced}))?)
 }
 
-/// `transfer-leader`.
 pub fn transfer(session: &mut Session, args: &TransferLeader) -> Result<(), Failure> {
     let to = args.node.map(NodeId);
     session.client()?.admin(&AdminRequest::Transfer(to))?;

@@ -17,7 +17,6 @@ use crate::cluster::regions::skip_new_nodes;
 use crate::cluster::session::Session;
 use crate::text::output::Failure;
 
-/// `region`.
 pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     skip_new_nodes(session)?;
     match command {

@@ -24,7 +24,6 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::Write;
 
-/// `user …`.
 pub fn run(session: &mut Session, command: &User) -> Result<(), Failure> {
     match command {
         User::Add(add) => self::add(session, add),
@@ -58,7 +57,6 @@ pub fn run(session: &mut Session, command: &User) -> Result<(), Failure> {
     }
 }
 
-/// `auth …`.
 pub fn auth(session: &mut Session, command: &Auth) -> Result<(), Failure> {
     let on = match command {
         Auth::Status => return status(session),

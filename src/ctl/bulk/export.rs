@@ -16,7 +16,6 @@ use beachdb_terminal::json::exported_pair;
 use leases::{LeaseLookup, LeasedKeys};
 use std::io::{self, BufWriter, Write};
 
-/// `export`.
 pub fn run(session: &mut Session, args: &Export) -> Result<(), Failure> {
     let skips_leased = args.skip_leased;
     let prefix = args.prefix.as_ref().or(args.prefix_option.as_ref()).map_or("", |p| p);

@@ -13,7 +13,6 @@ use crate::text::readable::quote;
 use crate::text::text_lines::TextLines;
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX, WriteBatch};
 
-/// `import`.
 pub fn run(session: &mut Session, args: &Import) -> Result<(), Failure> {
     let mode = if args.if_absent { Mode::ImportAbsent } else { Mode::Import };
     load::check_usage(session, &args.sending, mode)?;

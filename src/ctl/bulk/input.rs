@@ -21,7 +21,6 @@ pub struct Input {
     content: Content,
     /// For messages.
     pub name: String,
-    /// Its length.
     pub bytes: u64,
     decoding: Decoding,
 }

@@ -64,7 +64,6 @@ enum Stop {
     Client(ClientError),
 }
 
-/// `load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     check_usage(session, &args.sending, Mode::Load)?;
     let input = Input::open(&args.file, args.encoded.decoding(args.raw)).map_err(refused)?;

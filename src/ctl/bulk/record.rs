@@ -36,11 +36,9 @@ pub enum Quoting {
 /// Where a field is in the text of its record.
 #[derive(Clone, Copy)]
 pub struct Field {
-    /// Its first byte.
     pub start: usize,
     /// The byte after its last one.
     pub end: usize,
-    /// How it was written.
     pub quoting: Quoting,
 }
 

@@ -19,7 +19,6 @@ const MAP_AGE_NS: u64 = 1_000_000_000;
 pub struct Session {
     /// The options before the command.
     pub global: Global,
-    /// Where results go.
     pub out: Output,
     /// The router, if it is connected.
     pub(crate) connected: Option<Regions>,

@@ -14,7 +14,6 @@ use std::io::{self, Write};
 
 const LOAD_TITLES: [&str; 5] = ["IN FLIGHT", "MEMORY", "REQUESTS/S", "IN/S", "OUT/S"];
 
-/// `clients`.
 pub fn run(session: &Session, args: &Clients) -> Result<(), Failure> {
     if let Some(crate::cli::args::ClientsCommand::Kill(kill)) = &args.command {
         return self::kill(session, kill);

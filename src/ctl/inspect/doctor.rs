@@ -28,7 +28,6 @@ use std::time::Instant;
 /// The longest file of `--from`. Its document takes up to 16 times as much memory.
 const MAX_SAVED_BYTES: usize = 8 << 20;
 
-/// `doctor`.
 pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
     let mut regions = None;
     let survey = match &args.from {

@@ -71,7 +71,6 @@ fn breakdown(session: &mut Session) -> Result<String, String> {
     }
 }
 
-/// `slowlog`.
 pub fn slow_log(session: &mut Session) -> Result<(), Failure> {
     let answers = ask(session, &session.global.endpoints, |client| {
         printable::fetch::<SlowLog>(client, Client::slow_log)

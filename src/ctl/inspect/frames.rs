@@ -20,7 +20,6 @@ use std::path::Path;
 /// Most bytes taken as input: a few of the largest frames, in hex.
 const MAX_INPUT_BYTES: usize = 128 << 20;
 
-/// `frame`.
 pub fn run(session: &Session, frame: &Frame) -> Result<(), Failure> {
     match frame {
         Frame::Encode(encode) => encode_frame(session, encode),

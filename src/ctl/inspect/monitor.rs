@@ -20,7 +20,6 @@ use std::time::Duration;
 /// The time between two polls. The node buffers up to 1,024 requests in between.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// `monitor`.
 pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
     let prefix = args.backslashes.bound("--prefix", &args.prefix, false)?;
     let filter = MonitorRequest {

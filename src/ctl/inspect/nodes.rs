@@ -18,7 +18,6 @@ use beachdb_terminal::text::{or_dash, size};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-/// `status`.
 pub fn status(session: &mut Session) -> Result<(), Failure> {
     let status = |client: &mut Client| fetch::<Status>(client, Client::status);
     let mut answers = ask(session, &session.global.endpoints, status);

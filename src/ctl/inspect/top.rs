@@ -22,7 +22,6 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
 use std::time::Instant;
 
-/// `top`.
 pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
     let can_draw = std::env::var_os("TERM").is_none_or(|term| term != "dumb");
     let live = !args.once && !session.out.json && can_draw && io::stdout().is_terminal();

@@ -16,7 +16,6 @@ use std::fs;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-/// `trace`.
 pub fn run(session: &mut Session, trace: &Trace) -> Result<(), Failure> {
     match trace {
         Trace::Dump { file } => dump_to(session, file.as_deref()),

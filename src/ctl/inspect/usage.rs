@@ -31,7 +31,6 @@ struct Report {
     users: Vec<(String, u64)>,
 }
 
-/// `usage`.
 pub(crate) fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let argument = args.prefix.as_deref().unwrap_or("");
     let prefix = args.backslashes.bound("PREFIX", argument, false)?;

@@ -15,7 +15,6 @@ use beachdb_proto::text::Token;
 /// Longest line: every byte of a key and a value as `\xNN`, and the word.
 const MAX_LINE_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 64;
 
-/// `batch`.
 pub fn run(session: &mut Session, args: &Batch) -> Result<(), Failure> {
     let batch = read(args)?;
     if batch.is_empty() {

@@ -20,7 +20,6 @@ use serde_json::json;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::time::Instant;
 
-/// `put`.
 pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
     let key = put.backslashes.key("KEY", &put.key, put.hex)?;
     let value = match (&put.file, &put.value) {
@@ -43,7 +42,6 @@ pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
     report_written(session, written, 1)
 }
 
-/// `del`.
 pub fn del(session: &mut Session, del: &Del) -> Result<(), Failure> {
     let target = del.keys.target().ok_or_else(key_or_prefix)?;
     let key = match target {
@@ -79,7 +77,6 @@ fn key_or_prefix() -> Failure {
     Failure::Usage("expected a KEY, or --prefix PREFIX".into())
 }
 
-/// `del --prefix`.
 fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
     if prefix.is_empty() {
         let why = "an empty prefix matches every key. To delete all keys, use delete-range \"\" \"\" --open-start --open-end";
@@ -115,7 +112,6 @@ fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
     printed.map_err(Failure::after_write)
 }
 
-/// `delete-range`.
 pub fn delete_range(session: &mut Session, args: &DeleteRange) -> Result<(), Failure> {
     let start = args.backslashes.bound("START", &args.start, args.hex)?;
     let end = args.backslashes.bound("END", &args.end, args.hex)?;
@@ -126,7 +122,6 @@ pub fn delete_range(session: &mut Session, args: &DeleteRange) -> Result<(), Fai
     report_written(session, written, 1)
 }
 
-/// `get`.
 pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
     let key = match get.keys.target().ok_or_else(key_or_prefix)? {
         Target::Key(key) => get.backslashes.key("KEY", key, get.hex)?,
@@ -185,7 +180,6 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `mget`.
 pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
     let keys: Vec<Vec<u8>> = mget
         .keys
@@ -225,7 +219,6 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
     if missing > 0 { Err(Failure::Silent) } else { Ok(()) }
 }
 
-/// `ping`.
 pub fn ping(session: &mut Session) -> Result<(), Failure> {
     let client = session.client()?;
     let begun = Instant::now();

@@ -12,7 +12,6 @@ use beachdb_client::Election;
 use serde_json::json;
 use std::io;
 
-/// `elect`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let name = lock::name(&args.name, args.backslashes)?;
     if let Some(value) = &args.value {

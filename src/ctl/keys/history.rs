@@ -17,7 +17,6 @@ use std::io::{self, BufWriter, Write};
 /// Attempts to read the history before it is trimmed in the middle of one.
 const ATTEMPTS: u32 = 3;
 
-/// `history`.
 pub fn run(session: &mut Session, args: &History) -> Result<(), Failure> {
     match (&args.action, &args.key) {
         (Some(HistoryAction::Trim { seq }), _) => trim(session, *seq),
@@ -117,7 +116,6 @@ fn read(
     Ok((versions, floor))
 }
 
-/// `history trim`.
 fn trim(session: &mut Session, moment: Moment) -> Result<(), Failure> {
     regions::require_one(session, "choose the region of this sequence number with --region N")?;
     let seq = match moment {

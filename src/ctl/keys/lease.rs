@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
-/// `lease`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     match *args {
         Args::Grant { ttl } => {

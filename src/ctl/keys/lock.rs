@@ -39,7 +39,6 @@ const LINGER: Duration = Duration::from_secs(10);
 /// running already.
 const SHORT_GRACE: Duration = Duration::from_millis(500);
 
-/// `lock`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     hold(session, &name(&args.name, args.backslashes)?, b"", &args.holding)
 }

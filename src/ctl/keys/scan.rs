@@ -16,7 +16,6 @@ use serde_json::json;
 use std::cmp::Ordering;
 use std::io::{self, BufWriter, Write};
 
-/// `scan`.
 pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     let listing = &args.listing;
     let bytes = |what, text: &Option<String>| {
@@ -43,7 +42,6 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     print(session, options, listing).map(drop)
 }
 
-/// `keys`.
 pub fn keys(session: &mut Session, args: &Keys) -> Result<(), Failure> {
     let listing = &args.listing;
     let prefix = args.prefix.as_ref().or(args.prefix_option.as_ref()).map_or("", |p| p);
@@ -52,7 +50,6 @@ pub fn keys(session: &mut Session, args: &Keys) -> Result<(), Failure> {
     print(session, options, listing).map(drop)
 }
 
-/// `get --prefix`.
 pub fn get_prefix(session: &mut Session, get: &Get, prefix: &[u8]) -> Result<(), Failure> {
     let listing =
         Listing { snapshot: get.snapshot, stale: get.stale, hex: get.hex, ..Listing::default() };

@@ -18,7 +18,6 @@ use std::io::Write;
 /// Longest line: every byte of a key and a value as `\xNN`, and the words.
 const MAX_LINE_BYTES: usize = 4 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 64;
 
-/// `txn`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let txn = read(args)?;
     let result = session.regions()?.commit(&txn)?;

@@ -18,7 +18,6 @@ use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
 
-/// `watch`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let options = options(args)?;
     let as_json = session.out.json;

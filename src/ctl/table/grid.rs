@@ -76,7 +76,6 @@ pub struct Grid<'a> {
 }
 
 impl<'a> Grid<'a> {
-    /// A grid with these columns.
     pub fn new(style: Style, table: &'a Table, names: &'a [String], kinds: &Kinds) -> Self {
         let widths = names.iter().map(|name| visible(name).width()).collect();
         let kinds = names.iter().map(|name| kinds.0.get(name).copied()).collect();
@@ -99,7 +98,6 @@ impl<'a> Grid<'a> {
         self.write_line(out, self.names.iter().zip(&self.kinds).map(name))
     }
 
-    /// Writes a row.
     pub fn write_row(&self, out: &mut impl Write, row: &Row) -> io::Result<()> {
         self.write_line(out, self.cells(row).into_iter())
     }

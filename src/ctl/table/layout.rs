@@ -26,7 +26,6 @@ const SKIPPED: &str = "-";
 /// What the first lines of a file show about its rows.
 #[derive(Clone)]
 pub struct Layout {
-    /// The character between cells.
     pub separator: char,
     /// For each column, whether its name has the quotes of a [typed](super::csv) column.
     pub typed: Vec<bool>,

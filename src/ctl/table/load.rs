@@ -22,7 +22,6 @@ use beachdb_client::table::{Row, Table};
 use serde_json::{Value, json};
 use std::io::{self, Write};
 
-/// `table load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     check_usage(session, &args.sending, Mode::Load)?;
     let table = Table::open(session.regions()?, &args.name)?;

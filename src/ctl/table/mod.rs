@@ -58,7 +58,6 @@ impl From<TableError> for Failure {
     }
 }
 
-/// `table`.
 pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     dispatch(session, command).map_err(visible_failure)
 }

@@ -48,7 +48,6 @@ impl ColumnNames {
     }
 }
 
-/// `table scan`.
 pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     let is_json = session.out.json;
     if is_json && args.csv {

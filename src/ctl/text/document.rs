@@ -13,7 +13,6 @@ use serde_json::Value;
 
 pub use beachdb_terminal::json::Line;
 
-/// Adds a key to a document.
 pub fn add_key(document: &mut Value, key: &[u8], hex: bool) {
     document["key"] = show(key, hex).into();
     add_exact_key(document, key);
@@ -24,7 +23,6 @@ pub fn add_exact_key(document: &mut Value, key: &[u8]) {
     add_exact(document, ["key_text", "key_base64"], key);
 }
 
-/// Adds a value to a document.
 pub fn add_value(document: &mut Value, value: &[u8], hex: bool) {
     document["value"] = show(value, hex).into();
     add_exact(document, ["text", "base64"], value);

@@ -39,7 +39,6 @@ Exit codes:
 pub enum Exit {
     /// A node answered, and the answer is no; or something on this machine failed.
     Refused = 1,
-    /// Wrong usage.
     Usage = 2,
     /// No node served the request. Nothing was written.
     NotServed = 3,

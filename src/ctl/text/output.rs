@@ -30,7 +30,6 @@ impl Output {
 /// Why a command ends with an exit code other than 0.
 #[derive(Debug)]
 pub enum Failure {
-    /// Wrong usage.
     Usage(String),
     /// The answer is no, or something on this machine failed.
     Failed(String),

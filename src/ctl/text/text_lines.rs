@@ -173,7 +173,6 @@ impl TextLines {
         Ok(true)
     }
 
-    /// The last line read.
     pub fn line(&self) -> &[u8] {
         &self.line
     }

@@ -96,7 +96,6 @@ impl Link for Connections {
     }
 }
 
-/// `backup --follow`.
 pub(super) fn run(session: &mut Session, args: &Backup) -> Result<(), Failure> {
     let dir = &args.file;
     if dir.as_os_str() == "-" {

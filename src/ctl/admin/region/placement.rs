@@ -120,7 +120,6 @@ fn give_replica(
     make_voter(there, &Replace { node: to.0, peer, wait: args.wait }).map(drop)
 }
 
-/// `region add`.
 pub(super) fn add(session: &mut Session, args: &Add) -> Result<(), Failure> {
     let id = RegionId(args.region);
     let to = args.to;
@@ -240,7 +239,6 @@ pub(super) fn drop_replica(
     Ok(replica.change_regions(RegionRequest::Drop(incarnation)).map(drop)?)
 }
 
-/// `region repair`.
 pub(super) fn repair(session: &mut Session, wait: Wait) -> Result<(), Failure> {
     introduce_endpoints(session)?;
     let states = collect_states(session)?;
