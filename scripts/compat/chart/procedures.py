@@ -265,7 +265,7 @@ def keep_archive(_: Writer) -> None:
     run(PAGE["Keep an archive"].block("user add"))
     run(PAGE["Keep an archive"].block("cat >>"))
     run(PAGE["Keep an archive"].inline("kubectl rollout") + "; kubectl rollout status deployment beachdb-archiver")
-    repeat("kubectl exec beachdb-1 -- beachctl status | grep 'current; a restore would lose'")
+    repeat("kubectl exec beachdb-1 -- beachctl status 2>&1 | grep 'current; a restore would lose'")
 
     from_archive = {"restore.claim=backups,restore.file=FILE": PAGE["Restore"].inline("restore.claim=")}
     keys = run(replace(PAGE["Restore"].block("beachdb-trial"), from_archive))
