@@ -49,7 +49,7 @@ fill() { # tables in two levels, deletes of each kind, a session, and a log that
   ctl del old/001
   rows new/ 1 600 third | ctl load --tsv -
   ctl --exactly-once put session once
-  ctl put 'bytes \x00\xff' '\x00\x01\xfe\xff'
+  ctl put --escapes 'bytes \x00\xff' '\x00\x01\xfe\xff'
   ctl put empty ''
   ctl delete-range new/010 new/020
   ctl put unflushed yes
@@ -141,11 +141,11 @@ rm -r copy
 # One node after two splits. Region 2 has moved to another node, and region 3 is still here.
 memtable=4MiB start kept/split 7400 --cluster-id shore; ready 7400
 ctl put anchor 'before the split'; ctl put mast 'before the split'
-ctl region split y
+ctl region split y --yes
 start other 8500 --node-id 2 --cluster-id shore.2 --join
 wait_for "the other node" is_listening 127.0.0.1:8502
 ctl region move 2 --from 1 --to 2 --peer 127.0.0.1:8501
-ctl region split m
+ctl region split m --yes
 ctl put buoy 'after the split'; ctl put net 'after the split'
 crash 7400 8500
 
@@ -308,7 +308,7 @@ stop_all
 at=127.0.0.1:7400
 start kept/closed 7400; ready 7400
 "$BIN/beachctl" user add saver --backup > kept/saver.token
-"$BIN/beachctl" user add reader --read '' > kept/reader.token
+"$BIN/beachctl" user add reader --read '' --all-keys > kept/reader.token
 "$BIN/beachctl" user add root --admin > root.token
 ctl --user root --token-file root.token auth enable
 ctl --user root --token-file root.token put 'only in the log' yes
@@ -322,6 +322,26 @@ login="{\"name\": \"root\", \"password\": \"$(cat root.token)\"}"
 printf '%s %s\n' "$(date +%s)" "$(call auth/authenticate "$login" | grep -oP '"token":"\K[^"]+')" > kept/fleet.login
 for _ in $(seq 1100); do call auth/authenticate "$login" >> said; done
 crash 7400
+
+# A node with the new rules. A user attaches keys to two leases without an owner, one of which has a key of another user.
+# The first half is in sstables, and the second half only in the log.
+start kept/rules 7400; ready 7400
+"$BIN/beachctl" user add root --admin > root.token
+"$BIN/beachctl" user add app --write app/ > app.token
+shared=$("$BIN/beachctl" lease grant 876000h) foreign=$("$BIN/beachctl" lease grant 876000h)
+ctl put other/key up --lease "$foreign"
+export BEACHCTL_USER=root BEACHCTL_TOKEN_FILE=root.token
+ctl auth enable
+for half in flushed logged; do
+  app=(--user app --token-file app.token --exactly-once)
+  ctl "${app[@]}" put "app/$half" up --lease "$shared"
+  ! ctl "${app[@]}" put "app/refused-$half" up --lease "$foreign" || exit 1
+  ctl put "gone/$half" soon; ctl put plain "$half"
+  ctl del --prefix gone/
+  [ $half = logged ] || compact
+done
+crash 7400
+unset BEACHCTL_USER BEACHCTL_TOKEN_FILE
 
 # A node that etcd's flag has forced into a new cluster. It was killed while it still had the flag.
 at=127.0.0.1:7400
