@@ -57,8 +57,7 @@ pub struct Start {
 }
 
 /// What a replica is in its term.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     /// It follows the leader.
     Follower,
@@ -96,6 +95,7 @@ pub enum Change {
 
 /// What happens to a replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Event {
     /// Time passed; wanted at [`Raft::next_deadline`](super::Raft::next_deadline), harmless at any
     /// time.
@@ -118,109 +118,62 @@ pub enum Event {
     /// A linearizable read begins now (§8), on any role: a follower asks the leader. Answered, now
     /// or later, by [`Action::ReadReady`] or [`Action::ReadRefused`].
     Read(ReadId),
-    /// The entries that [`Action::Fetch`] asked for; `None` if they could not be read.
-    Fetched {
-        /// The follower that needs them.
-        to: ReplicaId,
-        /// The fetch's session.
-        session: u64,
-        /// The entries, beginning at the requested index.
-        entries: Option<Vec<Entry>>,
-    },
+    /// The entries that an [`Action::Fetch`] asked for, beginning at its `lo`; `None` if they could
+    /// not be read.
+    Fetched { to: ReplicaId, session: u64, entries: Option<Vec<Entry>> },
     /// The connection to this replica broke: what was in flight may be lost.
     PeerUnreachable(ReplicaId),
     /// A part of a large message from this replica has arrived. Its heartbeats wait until the whole
     /// message has been sent. On a leader, it can also mean that this replica is receiving one.
     PartArrived(ReplicaId),
     /// The leader's driver has a snapshot chunk to send. It is dropped if its session has ended.
-    SendChunk {
-        /// The follower.
-        to: ReplicaId,
-        /// The chunk, with its session.
-        chunk: SnapshotChunk,
-    },
+    SendChunk { to: ReplicaId, chunk: SnapshotChunk },
     /// The leader's driver has abandoned a snapshot transfer. Raft probes the follower again, and
     /// requests another snapshot if needed.
-    SnapshotFailed {
-        /// The follower.
-        to: ReplicaId,
-        /// The replication session of the transfer.
-        session: u64,
-    },
-    /// The follower's driver replies to a chunk from [`Action::SnapshotChunk`].
-    ReplyToChunk {
-        /// The leader.
-        to: ReplicaId,
-        /// The reply. Raft itself sends `Installed`, after [`Event::SnapshotInstalled`].
-        reply: SnapshotReply,
-    },
+    SnapshotFailed { to: ReplicaId, session: u64 },
+    /// The follower's driver replies to an [`Action::SnapshotChunk`]. Raft itself sends
+    /// `Installed`, after [`Event::SnapshotInstalled`].
+    ReplyToChunk { to: ReplicaId, reply: SnapshotReply },
     /// Follower's driver: the state machine now has the state of the snapshot, durably. The log was
     /// [reset](super::LogStore::reset) if it did not contain (index, term). The log view includes
-    /// this.
+    /// this. `reply` has the leader, and the message that reports the installation to it.
     SnapshotInstalled {
-        /// The last entry in it.
         index: LogIndex,
-        /// Its term.
         term: Term,
-        /// Its membership.
         membership: (LogIndex, Membership),
-        /// The leader, and the reply that reports the installation to it.
         reply: Option<(ReplicaId, SnapshotReply)>,
     },
 }
 
 /// Why a proposal was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum ProposeError {
-    /// Only the leader accepts proposals.
+    /// Only the leader accepts proposals. `leader` names it, if it is known.
     #[error("this node does not lead")]
-    NotLeader {
-        /// The leader, if it is known.
-        leader: Option<ReplicaId>,
-    },
-    /// Leadership is being transferred.
+    NotLeader { leader: Option<ReplicaId> },
     #[error("leadership is being transferred to {to}")]
-    Transferring {
-        /// The successor.
-        to: ReplicaId,
-    },
-    /// Too much is not committed yet.
+    Transferring { to: ReplicaId },
     #[error("{bytes} bytes are not committed yet, the limit is {max}")]
-    TooManyUncommitted {
-        /// The uncommitted bytes.
-        bytes: usize,
-        /// The limit.
-        max: usize,
-    },
+    TooManyUncommitted { bytes: usize, max: usize },
     /// One membership change at a time.
     #[error("the membership change at entry {index} is not committed yet")]
-    ChangeInFlight {
-        /// The entry of the uncommitted change.
-        index: LogIndex,
-    },
+    ChangeInFlight { index: LogIndex },
     /// A membership change must wait until an entry of this term is committed (pitfall 29).
     #[error("no entry of this term is committed yet")]
     NoCommitInTerm,
-    /// The learner has not caught up.
     #[error("the learner is {behind} entries behind")]
-    NotCaughtUp {
-        /// Its lag, in entries.
-        behind: u64,
-    },
+    NotCaughtUp { behind: u64 },
     /// A removal that could not be committed, because no majority of the remaining voters answers.
     #[error(
         "the cluster would lose its quorum, because the leader can reach no majority of the remaining voters; \
          unreachable: node {}. Start these nodes, or remove them first",
         listed(.silent)
     )]
-    NoMajorityLeft {
-        /// The remaining voters that do not answer.
-        silent: Vec<NodeId>,
-    },
+    NoMajorityLeft { silent: Vec<NodeId> },
     /// No such member, or another incarnation of it.
     #[error("no such member")]
     UnknownMember,
-    /// There is a member with that number.
     #[error("node {0} is a member already; remove it first")]
     AlreadyMember(NodeId),
     /// The request is invalid, such as removing the last voter, or transferring leadership to the
@@ -236,114 +189,46 @@ fn listed(nodes: &[NodeId]) -> String {
 
 /// What the driver must do, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Action {
     /// Make this durable and report it.
     Persist(Persist),
     /// Send this message once every write up to `after` is durable. Drop it if
     /// [`Raft::term`](super::Raft::term) has changed since the end of the step that produced it.
-    Send {
-        /// The message.
-        message: Message,
-        /// `None`: at once.
-        after: Option<IoId>,
-    },
+    Send { message: Message, after: Option<IoId> },
     /// The proposed payloads are in the log at `first`, `first + 1`, …, but are not committed yet.
-    Proposed {
-        /// The index of the first one.
-        first: LogIndex,
-        /// Their term.
-        term: Term,
-    },
+    Proposed { first: LogIndex, term: Term },
     /// Nothing was appended.
     ProposeRefused(ProposeError),
     /// A leadership transfer has begun. It ends with an [`Action::RoleChange`]. If it fails, the
     /// leader accepts proposals again.
-    TransferStarted {
-        /// The successor.
-        to: ReplicaId,
-    },
+    TransferStarted { to: ReplicaId },
     /// Everything up to `through` is committed, and durable here: apply it.
-    Apply {
-        /// At most the commit index.
-        through: LogIndex,
-    },
+    Apply { through: LogIndex },
     /// The read may be answered from any state that has applied `index`.
-    ReadReady {
-        /// The read.
-        read: ReadId,
-        /// What must be applied first.
-        index: LogIndex,
-    },
+    ReadReady { read: ReadId, index: LogIndex },
     /// No leader could be asked, or it lost its leadership: nothing is known about the read.
-    ReadRefused {
-        /// The read.
-        read: ReadId,
-    },
-    /// Role, term, or leader changed.
-    RoleChange {
-        /// The role now.
-        role: Role,
-        /// The term now.
-        term: Term,
-        /// Who leads, when it is known.
-        leader: Option<ReplicaId>,
-        /// A human-readable reason.
-        reason: &'static str,
-    },
-    /// Read these entries from the disk and bring them as [`Event::Fetched`].
-    Fetch {
-        /// The follower that needs the entries.
-        to: ReplicaId,
-        /// The replication session, to be returned with the entries.
-        session: u64,
-        /// The first.
-        lo: LogIndex,
-        /// The last.
-        hi: LogIndex,
-        /// As in [`LogView::entries`](super::LogView::entries).
-        max_bytes: usize,
-    },
+    ReadRefused { read: ReadId },
+    /// The role, the term, or the leader changed to these. `reason` is for people.
+    RoleChange { role: Role, term: Term, leader: Option<ReplicaId>, reason: &'static str },
+    /// Read the entries `lo..=hi` for this follower from the disk, with the bounds of
+    /// [`LogView::entries`](super::LogView::entries). Return them as [`Event::Fetched`].
+    Fetch { to: ReplicaId, session: u64, lo: LogIndex, hi: LogIndex, max_bytes: usize },
     /// This follower needs what the log no longer has: begin sending a snapshot (or go on with the
     /// one for it).
-    SnapshotNeeded {
-        /// The follower.
-        to: ReplicaId,
-        /// For [`Event::SendChunk`].
-        session: u64,
-    },
+    SnapshotNeeded { to: ReplicaId, session: u64 },
     /// The transfer to this follower is over: it caught up, left, or leadership ended.
-    SnapshotOver {
-        /// The follower.
-        to: ReplicaId,
-    },
+    SnapshotOver { to: ReplicaId },
     /// This follower has lost entries that it had acknowledged as durable, and receives them again.
     /// Its disk loses writes, or was restored to an earlier state.
-    LogLost {
-        /// The follower.
-        follower: ReplicaId,
-        /// It had acknowledged everything up to here.
-        acknowledged: LogIndex,
-    },
+    LogLost { follower: ReplicaId, acknowledged: LogIndex },
     /// A follower has replied to a snapshot chunk. This action is for the leader's driver.
-    SnapshotAck {
-        /// The follower.
-        from: ReplicaId,
-        /// Its reply.
-        reply: SnapshotReply,
-    },
+    SnapshotAck { from: ReplicaId, reply: SnapshotReply },
     /// A piece of a snapshot from the current leader (follower's driver).
-    SnapshotChunk {
-        /// The leader.
-        from: ReplicaId,
-        /// The piece.
-        chunk: SnapshotChunk,
-    },
+    SnapshotChunk { from: ReplicaId, chunk: SnapshotChunk },
     /// Something happened that must never happen (two leaders in one term, a conflict with a
     /// committed entry): stop the process. Nothing comes after it.
-    Fatal {
-        /// A human-readable description.
-        reason: String,
-    },
+    Fatal { reason: String },
     /// What happened, for people and for checkers; only with [`Config::trace`].
     Trace(Trace),
 }

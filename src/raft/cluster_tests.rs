@@ -200,7 +200,7 @@ fn a_silent_learner_does_not_hold_up_a_lone_voter() {
     let commit = cluster.node(ONE).raft().commit();
     assert_eq!(cluster.node(ONE).ready, [(read, commit)]);
     let status = cluster.node(ONE).raft().status();
-    assert!(!status.followers[0].recent && !status.followers[0].caught_up, "{status}");
+    assert!(!status.followers[0].recent && !status.followers[0].caught_up, "{status:?}");
 }
 
 /// A pending read is confirmed when the last other voter is removed, because a single voter needs

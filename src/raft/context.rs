@@ -101,9 +101,8 @@ fn slot(entries: &[Entry], index: LogIndex) -> Option<&Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{IoId, LogStore, MemLog};
-    use beachdb_env::sim::{SimClock, SimJobs};
-    use std::sync::Arc;
+    use crate::IoId;
+    use crate::testing::disk::DiskLog;
 
     #[test]
     fn entries_of_the_log_and_of_this_step_are_cut_at_the_bytes_as_if_they_were_one() {
@@ -118,7 +117,7 @@ mod tests {
             Persist { io: IoId(io), hard_state: None, truncate_from: None, entries }
         };
         for stored in 0..=sizes.len() {
-            let mut log = MemLog::new(Arc::new(SimJobs::new(SimClock::new(), 1)));
+            let mut log = DiskLog::default();
             log.submit(persist(1, 0, stored));
             let mut out = Vec::new();
             let mut ctx = Context::new(Nanos::ZERO, &log, &mut out, false);
@@ -146,7 +145,7 @@ mod tests {
 
     /// Looks at the log from a step that persists this.
     fn within(
-        log: &MemLog,
+        log: &DiskLog,
         truncate_from: Option<LogIndex>,
         entries: Vec<Entry>,
         look: impl FnOnce(&Context<'_>),
@@ -159,10 +158,11 @@ mod tests {
 
     #[test]
     fn a_step_sees_the_log_as_it_will_be_after_its_own_truncation() {
-        let mut log = MemLog::new(Arc::new(SimJobs::new(SimClock::new(), 1)));
+        let mut log = DiskLog::default();
         let entries = (1..=4).map(|index| entry(index, 1, 3)).collect();
         log.submit(Persist { io: IoId(1), hard_state: None, truncate_from: None, entries });
-        log.release_to(LogIndex(1));
+        log.sync_rest();
+        assert!(log.release_to(LogIndex(1)));
         within(&log, Some(LogIndex(3)), vec![entry(3, 2, 3)], |ctx| {
             assert_eq!(ctx.baseline(), LogIndex(1));
             let terms = [0, 1, 2, 3, 4].map(|index| ctx.term(LogIndex(index)).map(|term| term.0));
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn the_entry_that_reaches_the_bytes_is_the_last_one_even_before_an_empty_one() {
-        let log = MemLog::new(Arc::new(SimJobs::new(SimClock::new(), 1)));
+        let log = DiskLog::default();
         within(&log, None, vec![entry(1, 1, 3), entry(2, 1, 0)], |ctx| {
             let found = ctx.entries(LogIndex(1), LogIndex(2), 3).expect("all are in memory");
             assert_eq!(found, [entry(1, 1, 3)]);

@@ -25,22 +25,12 @@ const ELECTION_TIMEOUT_NS: u64 = 1_000_000_000;
 impl Config {
     /// The defaults.
     #[must_use]
-    pub const fn new(id: ReplicaId, seed: u64) -> Self {
-        Self { id, seed, settings: Parameters::DEFAULT, trace: false }
+    pub fn new(id: ReplicaId, seed: u64) -> Self {
+        Self { id, seed, settings: Parameters::default(), trace: false }
     }
 }
 
 impl Parameters {
-    const DEFAULT: Self = Self {
-        heartbeat_ns: ELECTION_TIMEOUT_NS / 10,
-        election_timeout_ns: ELECTION_TIMEOUT_NS,
-        max_inflight_messages: 64,
-        max_inflight_bytes: 8 << 20,
-        max_append_bytes: beachdb_base::limits::MAX_APPEND_BYTES,
-        max_uncommitted_bytes: 64 << 20,
-        lease_drift_ppm: None,
-    };
-
     /// A sender collects work for this long while its last message has no reply. On a fast network
     /// the reply arrives first, so batches stay large. On a slow one, several are in flight.
     #[must_use]
@@ -51,7 +41,15 @@ impl Parameters {
 
 impl Default for Parameters {
     fn default() -> Self {
-        Self::DEFAULT
+        Self {
+            heartbeat_ns: ELECTION_TIMEOUT_NS / 10,
+            election_timeout_ns: ELECTION_TIMEOUT_NS,
+            max_inflight_messages: 64,
+            max_inflight_bytes: 8 << 20,
+            max_append_bytes: beachdb_base::limits::MAX_APPEND_BYTES,
+            max_uncommitted_bytes: 64 << 20,
+            lease_drift_ppm: None,
+        }
     }
 }
 
@@ -293,10 +291,10 @@ impl Raft {
     /// Handles a message: compares the terms first (§5.1), and then dispatches on the body.
     fn message(&mut self, message: Message, ctx: &mut Context<'_>) {
         if let Err(why) = self.check_message(&message) {
-            ctx.trace(|| Trace::dropped(&message, why));
+            ctx.trace(|| Trace::Dropped { message, why });
             return;
         }
-        ctx.trace(|| Trace::received(&message));
+        ctx.trace(|| Trace::Received { message: message.clone() });
         let Message { from, term, body, .. } = message;
         match &body {
             Body::PreVote { last } => return self.pre_vote(from, term, *last, ctx),
@@ -305,7 +303,7 @@ impl Raft {
             }
             Body::Vote { transfer, .. } if term >= self.term() => {
                 if let Some(why) = self.sticks_to_its_leader(*transfer, ctx.now) {
-                    ctx.trace(|| Trace::vote(from, term, false, false, why));
+                    ctx.trace(|| Trace::vote(from, term, false, Some(why)));
                     return;
                 }
             }
@@ -395,7 +393,7 @@ impl Raft {
         ctx: &mut Context<'_>,
     ) {
         let message = Message { from: self.id(), to, term, body };
-        ctx.trace(|| Trace::sent(&message, after));
+        ctx.trace(|| Trace::Sent { message: message.clone(), after });
         ctx.out.push(Action::Send { message, after });
     }
 
@@ -538,9 +536,8 @@ impl Raft {
 
     /// Reports the current role, term, and leader to the driver.
     pub(super) fn role_changed(&mut self, reason: &'static str, ctx: &mut Context<'_>) {
-        let role = self.role;
+        let Self { role, leader, .. } = *self;
         let term = self.term();
-        let leader = self.leader;
         ctx.trace(|| Trace::Role { role, term, leader, reason });
         ctx.out.push(Action::RoleChange { role, term, leader, reason });
     }

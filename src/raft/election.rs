@@ -208,7 +208,7 @@ impl Raft {
             None
         };
         let granted = refusal.is_none();
-        ctx.trace(|| Trace::vote(from, term, true, granted, refusal.unwrap_or("")));
+        ctx.trace(|| Trace::vote(from, term, true, refusal));
 
         // A refusal carries the current term, so that a stale sender learns it (pitfall 6).
         let reply_term = if granted { term } else { self.term() };
@@ -259,7 +259,7 @@ impl Raft {
         };
         let granted = refusal.is_none();
         let term = self.term();
-        ctx.trace(|| Trace::vote(from, term, false, granted, refusal.unwrap_or("")));
+        ctx.trace(|| Trace::vote(from, term, false, refusal));
 
         // Record the vote, unless the request is a duplicate, and give the candidate time to win.
         if granted {

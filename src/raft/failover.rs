@@ -25,7 +25,7 @@
 //!   timeout. The other replicas promise nothing, and a leader has no read lease while one of them
 //!   is a member ([`Raft::trust_leases`]).
 //! - No message carries the report. A voter without its own report sticks to the leader, so a
-//!   minority cannot depose it. Older versions behave like such a voter.
+//!   minority cannot depose it.
 //! - Any message from a leader cancels the report.
 
 use super::context::Context;

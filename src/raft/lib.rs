@@ -54,7 +54,6 @@
 //! ```
 //!
 //! # Events and actions
-//! This crate is L2 of BeachDB.
 //! [`Raft::step`] takes the time, one [`Event`], and a view of the log, and appends [`Action`]s. It
 //! reads no clock and draws its random numbers from a seed, so the same events give the same
 //! actions. A *driver* supplies the events and carries out the actions: the node is one driver, and
@@ -213,10 +212,9 @@ pub use api::{Action, Change, Config, Event, Parameters, ProposeError, Role, Sta
 /// Ids, times, and memberships, which calls of this crate take.
 pub use beachdb_base as base;
 pub use beachdb_base::raft_message as message;
-pub use log::take_entries;
-pub use log::{DurableGroup, LogOutcome, LogStats, LogStore, LogView, MemLog, ReadEntries};
+pub use log::{DurableGroup, LogOutcome, LogStats, LogStore, LogView, ReadEntries, take_entries};
 pub use message::{Entry, Message, ReadId};
 pub use progress::ProgressState;
 pub use status::{FollowerStatus, RaftStatus};
-pub use trace::{Brief, Trace};
+pub use trace::Trace;
 pub use types::{HardState, IoId, Persist};

@@ -307,13 +307,8 @@ impl Raft {
     /// (pitfall 11). A new learner gets nothing until its addition is committed, so it stays blank
     /// if that entry is lost.
     pub(super) fn follow_membership(&mut self, ctx: &mut Context<'_>) {
-        let members: Vec<ReplicaId> = self
-            .memberships
-            .current()
-            .members()
-            .map(|m| m.replica)
-            .filter(|r| *r != self.id)
-            .collect();
+        let members = self.memberships.current().members().map(|member| member.replica);
+        let members: Vec<ReplicaId> = members.filter(|replica| *replica != self.id).collect();
         let gone: Vec<ReplicaId> =
             self.lead.followers.keys().copied().filter(|f| !members.contains(f)).collect();
         for follower in gone {
@@ -325,9 +320,7 @@ impl Raft {
                 && !self.memberships.is_being_added(member, self.commit)
             {
                 self.sessions = self.sessions.wrapping_add(1);
-                let next = self.lead.no_op;
-                let last = self.last.0;
-                let progress = Progress::new(self.sessions, ctx.now, next, last);
+                let progress = Progress::new(self.sessions, ctx.now, self.lead.no_op, self.last.0);
                 self.lead.followers.insert(member, progress);
             }
         }

@@ -39,10 +39,10 @@ const ASKED_FACTOR: u64 = 4;
 const LOST_HEARTBEATS: u64 = 8;
 
 /// How a leader currently replicates to a follower.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ProgressState {
     /// The leader is searching for the point where the logs agree.
+    #[default]
     Probe,
     /// Appends are streamed.
     Replicate,
@@ -51,7 +51,7 @@ pub enum ProgressState {
 }
 
 impl ProgressState {
-    /// The name in traces.
+    /// The name in STATUS.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -118,7 +118,7 @@ impl Window {
 /// The catching up of a learner in rounds (§4.2.1 of the thesis): a round ends when the learner has
 /// what the leader had when the round began. A learner whose last round was shorter than an
 /// election timeout may be promoted.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CatchUp {
     target: LogIndex,
     began: Nanos,
@@ -145,7 +145,7 @@ impl CatchUp {
 }
 
 /// The leader's view of the replication to one follower.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The replication session. Replies from other sessions are ignored.
     pub session: u64,
@@ -197,24 +197,13 @@ impl Progress {
         Self {
             session,
             state: ProgressState::Probe,
-            matched: LogIndex::ZERO,
-            matched_in: 0,
             next,
-            window: Window::default(),
             moved_at: now,
             asked: (now, 0),
-            lacks: (LogIndex::ZERO, LogIndex::ZERO),
             lost: (0, now),
-            append_ns: 0,
-            sent_full: false,
-            paused: false,
-            fetching: None,
             heard: now,
-            round: 0,
-            commit_sent: LogIndex::ZERO,
-            is_idle: false,
-            held_until: None,
             catch_up: CatchUp::begin(now, last),
+            ..Self::default()
         }
     }
 

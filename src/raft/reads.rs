@@ -48,7 +48,7 @@ const ROUNDS_IN_FLIGHT: usize = 2;
 
 /// The origin of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Reader {
+struct Reader {
     read: ReadId,
     /// The follower that asked; `None`: this replica's driver.
     from: Option<ReplicaId>,
@@ -162,13 +162,11 @@ impl Raft {
                 ctx.out.push(Action::ReadReady { read, index: self.commit });
             }
             (_, Some(leader)) => {
-                self.forwarded.name = self.forwarded.name.wrapping_add(1);
+                let name = self.forwarded.name.wrapping_add(1);
                 let deadline = ctx.now.plus(self.settings.election_timeout_ns);
-                self.forwarded
-                    .asked
-                    .insert(self.forwarded.name, Question { read, deadline, attempts: 1 });
-                let question = Body::ReadIndex { read: ReadId(self.forwarded.name) };
-                self.send(leader, question, ctx);
+                self.forwarded.name = name;
+                self.forwarded.asked.insert(name, Question { read, deadline, attempts: 1 });
+                self.send(leader, Body::ReadIndex { read: ReadId(name) }, ctx);
             }
             (_, None) => ctx.out.push(Action::ReadRefused { read }),
         }
@@ -246,10 +244,7 @@ impl Raft {
             return;
         }
         let Some(Question { read, .. }) = self.forwarded.asked.remove(&name.0) else { return };
-        ctx.out.push(match index {
-            Some(index) => Action::ReadReady { read, index },
-            None => Action::ReadRefused { read },
-        });
+        self.answer_read(Reader { read, from: None }, index, ctx);
     }
 
     fn answer_read(&mut self, reader: Reader, index: Option<LogIndex>, ctx: &mut Context<'_>) {
@@ -321,11 +316,10 @@ impl Raft {
     }
 
     /// Refuses all waiting reads, because this replica no longer leads.
-    pub(super) fn refuse_reads(&mut self, reads: &mut LeaderReads, ctx: &mut Context<'_>) {
-        let wanting = reads.wanting.drain(..).map(|(reader, _)| reader);
-        let waiting = reads.waiting.drain(..).map(|(_, reader, _)| reader);
-        let readers: Vec<Reader> = reads.early.drain(..).chain(wanting).chain(waiting).collect();
-        for reader in readers {
+    pub(super) fn refuse_reads(&mut self, reads: LeaderReads, ctx: &mut Context<'_>) {
+        let wanting = reads.wanting.into_iter().map(|(reader, _)| reader);
+        let waiting = reads.waiting.into_iter().map(|(_, reader, _)| reader);
+        for reader in reads.early.into_iter().chain(wanting).chain(waiting) {
             self.answer_read(reader, None, ctx);
         }
     }
@@ -360,10 +354,10 @@ impl Raft {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::doubles::{NoJobs, learner, replica};
-    use crate::{Config, Event, HardState, IoId, MemLog, Message, Start};
+    use crate::testing::disk::DiskLog;
+    use crate::testing::doubles::{learner, replica};
+    use crate::{Config, Event, HardState, IoId, Message, Start};
     use beachdb_base::{Membership, Term};
-    use std::sync::Arc;
 
     fn reader(read: u64) -> Reader {
         Reader { read: ReadId(read), from: None }
@@ -399,7 +393,7 @@ mod tests {
         let memberships = vec![(LogIndex::ZERO, membership)];
         let start =
             Start { hard_state: HardState::default(), applied: LogIndex::ZERO, memberships };
-        let log = MemLog::new(Arc::new(NoJobs));
+        let log = DiskLog::default();
         let mut raft = Raft::new(&Config::new(replica(1), 1), start, &log);
         let step = |raft: &mut Raft, event| {
             let mut effects = Vec::new();

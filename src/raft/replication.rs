@@ -163,8 +163,8 @@ impl Raft {
             self.snapshot_over(follower, ctx);
         }
 
-        let mut lead = std::mem::take(&mut self.lead);
-        self.refuse_reads(&mut lead.reads, ctx);
+        let lead = std::mem::take(&mut self.lead);
+        self.refuse_reads(lead.reads, ctx);
     }
 
     /// Whether an entry of this leader's own term is committed.
@@ -359,23 +359,21 @@ impl Raft {
 
         // A probe at the match index would only repeat the heartbeat.
         if prev > progress.matched {
-            let session = progress.session;
-            self.send_append(to, session, (prev, term), Vec::new(), self.commit, ctx);
+            self.send_append(to, (prev, term), Vec::new(), ctx);
         }
     }
 
     fn send_append(
         &mut self,
         to: ReplicaId,
-        session: u64,
         prev: (LogIndex, Term),
         entries: Vec<Entry>,
-        commit: LogIndex,
         ctx: &mut Context<'_>,
     ) {
         debug_assert_eq!(self.role, Role::Leader, "only a leader sends appends");
-        let round = self.lead.reads.round();
-        self.send(to, Body::Append(Append { session, round, prev, entries, commit }), ctx);
+        let (session, round) = (self.lead.followers[&to].session, self.lead.reads.round());
+        let append = Append { session, round, prev, entries, commit: self.commit };
+        self.send(to, Body::Append(append), ctx);
     }
 
     /// Sends as many entries as the follower's state and window allow.
@@ -394,7 +392,6 @@ impl Raft {
             // The follower needs entries `lo..=hi`. If the log no longer reaches back that far,
             // only a snapshot can help.
             let state = progress.state;
-            let session = progress.session;
             let lo = progress.next;
             let hi = self.last.0;
             let Some(prev_term) = ctx.term(lo.prev()) else {
@@ -408,7 +405,7 @@ impl Raft {
             // from the disk.
             let Some(max_bytes) = self.sendable_bytes(progress, ctx.now) else { return };
             let Some(entries) = ctx.entries(lo, hi, max_bytes) else {
-                return self.fetch(to, session, lo, hi, max_bytes, ctx);
+                return self.fetch(to, max_bytes, ctx);
             };
 
             // While probing, send one append at a time, because the follower may reject it.
@@ -500,23 +497,14 @@ impl Raft {
         }
 
         progress.commit_sent = progress.commit_sent.max(self.commit.min(last));
-        let session = progress.session;
-        self.send_append(to, session, prev, entries, self.commit, ctx);
+        self.send_append(to, prev, entries, ctx);
         true
     }
 
-    /// Asks the driver to read entries `lo..=hi` from the disk, as far as they are durable.
-    fn fetch(
-        &mut self,
-        to: ReplicaId,
-        session: u64,
-        lo: LogIndex,
-        hi: LogIndex,
-        max_bytes: usize,
-        ctx: &mut Context<'_>,
-    ) {
-        let hi = hi.min(self.durable);
+    /// Asks the driver to read a follower's next entries from the disk, as far as they are durable.
+    fn fetch(&mut self, to: ReplicaId, max_bytes: usize, ctx: &mut Context<'_>) {
         let Some(progress) = self.lead.followers.get_mut(&to) else { return };
+        let (session, lo, hi) = (progress.session, progress.next, self.durable);
         if hi < lo {
             progress.paused = true;
             return;
@@ -773,7 +761,7 @@ impl Raft {
         }
 
         // Any reply shows that the follower is alive. A reply with round 0 shows nothing else. It
-        // reports a part of a large entry, or is an older version's reply to an announcement.
+        // reports a part of a large entry.
         let was_silent = ctx.now.since(progress.heard) >= reply_timeout_ns;
         progress.heard = ctx.now;
         if reply.round == NO_ROUND {

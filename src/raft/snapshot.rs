@@ -38,12 +38,8 @@ impl Raft {
         chunk: SnapshotChunk,
         ctx: &mut Context<'_>,
     ) {
-        let wanted = self
-            .lead
-            .followers
-            .get(&to)
-            .is_some_and(|p| p.session == chunk.session && p.state == ProgressState::Snapshot);
-        if wanted {
+        let Some(progress) = self.lead.followers.get(&to) else { return };
+        if progress.session == chunk.session && progress.state == ProgressState::Snapshot {
             self.send(to, Body::Snapshot(chunk), ctx);
         }
     }
@@ -66,8 +62,7 @@ impl Raft {
         chunk: SnapshotChunk,
         ctx: &mut Context<'_>,
     ) {
-        let session = chunk.session;
-        let transfer = chunk.transfer;
+        let SnapshotChunk { session, transfer, .. } = chunk;
         if let Some(meta) = chunk.meta.as_ref().filter(|meta| meta.index <= self.commit) {
             let outcome = SnapshotOutcome::Installed { index: meta.index };
             let reply = SnapshotReply { session, transfer, outcome };
@@ -116,12 +111,8 @@ impl Raft {
             return ctx.trace(|| Trace::Refused { from, why: "it installed what was never sent" });
         }
         progress.accepted(index, self.lead.reads.round());
-        progress.catch_up.reached(
-            ctx.now,
-            progress.matched,
-            last,
-            self.settings.election_timeout_ns,
-        );
+        let timeout = self.settings.election_timeout_ns;
+        progress.catch_up.reached(ctx.now, progress.matched, last, timeout);
         if sending {
             progress.probe(progress.matched.next());
             ctx.trace(|| Trace::progress(from, progress, "the snapshot is installed"));

@@ -3,13 +3,10 @@
 use super::progress::ProgressState;
 use super::{Raft, Role};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
-use std::fmt;
 
 /// A copy of a replica's state.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaftStatus {
-    /// This replica.
-    pub id: ReplicaId,
     /// Its role.
     pub role: Role,
     /// Its term.
@@ -28,8 +25,6 @@ pub struct RaftStatus {
     pub membership_index: LogIndex,
     /// Since when the disk has completed nothing, while a [`Persist`](super::Persist) waits for it.
     pub stalled_since: Option<Nanos>,
-    /// A leader's bytes that are not committed.
-    pub uncommitted_bytes: usize,
     /// To whom leadership is being handed over.
     pub transfer: Option<ReplicaId>,
     /// A leader's followers.
@@ -37,7 +32,7 @@ pub struct RaftStatus {
 }
 
 /// What a leader knows of one follower.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FollowerStatus {
     /// The follower.
     pub replica: ReplicaId,
@@ -51,13 +46,9 @@ pub struct FollowerStatus {
     pub next: LogIndex,
     /// Appends in flight.
     pub in_flight: usize,
-    /// Payload bytes in flight.
-    pub in_flight_bytes: usize,
     /// How long it needs to make an append durable: the latency of the last one, or the age of the
     /// oldest unacknowledged one if that is greater.
     pub append_ns: u64,
-    /// When it answered last.
-    pub heard: Nanos,
     /// Whether it answered within an election timeout.
     pub recent: bool,
     /// A learner that may be promoted.
@@ -77,14 +68,11 @@ impl Raft {
             matched: p.matched,
             next: p.next,
             in_flight: p.window.messages(),
-            in_flight_bytes: p.window.bytes(),
             append_ns: p.append_ns(now),
-            heard: p.heard,
             recent: p.is_recent(now, timeout),
             caught_up: p.catch_up.caught_up(now, timeout),
         });
         RaftStatus {
-            id: self.id(),
             role: self.role,
             term: self.term(),
             vote: self.hard_state.vote,
@@ -94,7 +82,6 @@ impl Raft {
             durable: self.durable,
             membership_index: self.membership_index(),
             stalled_since: self.persisting.stalled_since(),
-            uncommitted_bytes: self.uncommitted_bytes(),
             transfer: self.lead.transfer.map(|t| t.to),
             followers: followers.collect(),
         }
@@ -110,57 +97,5 @@ impl Raft {
     #[must_use]
     pub const fn uncommitted_bytes(&self) -> usize {
         self.lead.uncommitted.bytes()
-    }
-}
-
-/// `2` or `none`.
-pub(super) fn or_none(replica: Option<ReplicaId>) -> String {
-    replica.map_or_else(|| "none".into(), |r| r.to_string())
-}
-
-impl fmt::Display for RaftStatus {
-    /// One line for the replica, and one for each follower.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (last, last_term) = self.last;
-        write!(
-            f,
-            "{}: {} term={} vote={} leader={} commit={} last={last}@{last_term} durable={}",
-            self.id,
-            self.role.name(),
-            self.term,
-            or_none(self.vote),
-            or_none(self.leader),
-            self.commit,
-            self.durable
-        )?;
-        if let Some(to) = self.transfer {
-            write!(f, " transfer={to}")?;
-        }
-        for follower in &self.followers {
-            write!(f, "\n  {follower}")?;
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Display for FollowerStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} {} {} match={} next={} in-flight={}",
-            self.replica,
-            if self.voter { "voter" } else { "learner" },
-            self.state.name(),
-            self.matched,
-            self.next,
-            self.in_flight
-        )?;
-        if !self.voter && self.caught_up {
-            f.write_str(" caught-up")?;
-        }
-        if !self.recent {
-            f.write_str(" silent")?;
-        }
-        Ok(())
     }
 }

@@ -509,13 +509,37 @@ impl Node {
 mod tests {
     use super::*;
     use beachdb_base::NodeId;
-    use beachdb_env::{Disk, Lane, os, sim};
-    use beachdb_raft::{Entry, IoId, LogStore, MemLog, Persist};
+    use beachdb_env::{Disk, Lane, os};
+    use beachdb_raft::Entry;
+
+    /// A log with the entries after `baseline` up to `last`. Each term has two entries.
+    struct Log {
+        baseline: u64,
+        last: u64,
+    }
+
+    impl LogView for Log {
+        fn first_index(&self) -> LogIndex {
+            LogIndex(self.baseline + 1)
+        }
+
+        fn last(&self) -> (LogIndex, Term) {
+            (LogIndex(self.last), Term(self.last.div_ceil(2)))
+        }
+
+        fn term(&self, index: LogIndex) -> Option<Term> {
+            (self.baseline..=self.last).contains(&index.0).then(|| Term(index.0.div_ceil(2)))
+        }
+
+        fn entries(&self, _: LogIndex, _: LogIndex, _: usize) -> Option<Vec<Entry>> {
+            None
+        }
+    }
 
     #[test]
     fn a_log_fits_when_it_continues_what_was_applied() {
-        let mut log = MemLog::new(sim::env(1).0.jobs);
-        let check = |log: &MemLog, index, term| check_fit(log, (LogIndex(index), Term(term)));
+        let mut log = Log { baseline: 0, last: 0 };
+        let check = |log: &Log, index, term| check_fit(log, (LogIndex(index), Term(term)));
         assert_eq!(check(&log, 0, 0), Ok(()), "both empty");
         let applied = LogIndex(3);
         let last = LogIndex(0);
@@ -524,24 +548,14 @@ mod tests {
             Err(UnfitError::LogBehind { applied, last }),
             "raft/ was wiped"
         );
-        let entries = (1..=6).map(|index| Entry {
-            index: LogIndex(index),
-            term: Term(index.div_ceil(2)),
-            payload: bytes::Bytes::new(),
-        });
-        log.submit(Persist {
-            io: IoId(1),
-            hard_state: None,
-            truncate_from: None,
-            entries: entries.collect(),
-        });
+        log.last = 6;
         assert_eq!(check(&log, 0, 0), Ok(()), "engine/ can be built again from a whole log");
         assert_eq!(check(&log, 3, 2), Ok(()));
         assert_eq!(check(&log, 6, 3), Ok(()));
         let expected = Term(1);
         let found = Term(2);
         assert_eq!(check(&log, 3, 1), Err(UnfitError::OtherHistory { applied, expected, found }));
-        log.release_to(LogIndex(4));
+        log.baseline = 4;
         assert_eq!(check(&log, 4, 2), Ok(()), "released exactly up to what was applied");
         let first = LogIndex(5);
         assert_eq!(check(&log, 3, 2), Err(UnfitError::Gap { applied, first }), "engine/ is older");

@@ -1,8 +1,8 @@
 use super::*;
-use crate::testing::doubles::{NoJobs, replica};
-use crate::{LogStore, MemLog, ReadId};
+use crate::ReadId;
+use crate::testing::disk::DiskLog;
+use crate::testing::doubles::replica;
 use beachdb_base::batch::WriteBatch;
-use std::sync::Arc;
 
 const ME: ReplicaId = replica(1);
 
@@ -14,7 +14,7 @@ fn start(hard_state: HardState, applied: u64) -> Start {
 /// A raft over a log in memory; `step` carries out persists in memory and returns all effects.
 struct One {
     raft: Raft,
-    log: MemLog,
+    log: DiskLog,
 }
 
 impl One {
@@ -24,7 +24,7 @@ impl One {
 
     /// A node that comes up with entries of the given terms in its log.
     fn with_log(hard_state: HardState, terms: &[u64]) -> Self {
-        let mut log = MemLog::new(Arc::new(NoJobs));
+        let mut log = DiskLog::default();
         let entries = (1..).zip(terms).map(|(index, &term)| Entry {
             index: LogIndex(index),
             term: Term(term),
@@ -207,7 +207,8 @@ fn pitfall_32_reads_wait_for_a_commit_of_the_leaders_own_term() {
 fn a_commit_released_from_the_log_still_answers_reads() {
     let mut one = One::fresh();
     let no_op = one.lead();
-    one.log.release_to(no_op);
+    one.log.sync_rest();
+    assert!(one.log.release_to(no_op));
     let ready = Action::ReadReady { read: ReadId(1), index: no_op };
     assert_eq!(one.step(Event::Read(ReadId(1))), [ready]);
 }

@@ -143,5 +143,5 @@ fn a_successor_was_heard_within_an_election_timeout() {
     let refused = effects(&mut cluster, ONE, Event::Transfer(None));
     assert_eq!(refused, [Action::ProposeRefused(nobody)]);
     let status = cluster.node(ONE).raft().status();
-    assert!(status.followers.iter().all(|f| !f.recent), "{status}");
+    assert!(status.followers.iter().all(|f| !f.recent), "{status:?}");
 }

@@ -19,7 +19,7 @@
 mod check;
 mod check_tests;
 mod cluster;
-mod disk;
+pub mod disk;
 mod disks;
 pub mod doubles;
 mod elections;

@@ -4,7 +4,7 @@
 use super::disk::{Contents, membership_in};
 use super::replica::Replica;
 use crate::message::{Append, AppendOutcome, Body, Message, SnapshotOutcome};
-use crate::{Action, Entry, Persist, ProposeError, Role};
+use crate::{Action, Entry, FollowerStatus, Persist, ProposeError, Role};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::{LogIndex, MemberRole, Membership, NodeId, Term};
 use std::fmt::Write;
@@ -217,5 +217,13 @@ pub fn log(replica: &Replica) -> String {
 /// What a leader knows of each follower.
 pub fn progress(replica: &Replica) -> Vec<String> {
     let status = replica.raft().status();
-    status.followers.iter().map(|f| format!("{}: {f}", replica.id.node)).collect()
+    let line = |follower: &FollowerStatus| {
+        let FollowerStatus { replica: id, voter, state, matched, next, in_flight, .. } = follower;
+        let role = if *voter { "voter" } else { "learner" };
+        let caught_up = if !voter && follower.caught_up { " caught-up" } else { "" };
+        let silent = if follower.recent { "" } else { " silent" };
+        let place = format!("match={matched} next={next} in-flight={in_flight}");
+        format!("{}: {id} {role} {} {place}{caught_up}{silent}", replica.id.node, state.name())
+    };
+    status.followers.iter().map(line).collect()
 }

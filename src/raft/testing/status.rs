@@ -1,36 +1,32 @@
-//! Tests of a replica's status, and of the traces of its steps.
+//! Tests of the traces of a replica's steps.
 
 use super::cluster::Cluster;
 use super::doubles::{learner, replica};
-use super::paper::{ONE, TWO, append, effects, three_with, three_with_a_leader};
+use super::paper::{ONE, TWO, append, effects, three_with};
+use super::show;
 use crate::message::Body;
-use crate::{Action, Change, Event};
+use crate::{Action, Change, Event, Trace};
 use beachdb_base::NodeId;
 
 /// The traces of one event.
 fn traces(cluster: &mut Cluster, node: NodeId, event: Event) -> Vec<String> {
     let out = effects(cluster, node, event);
-    let trace = |e: &Action| if let Action::Trace(t) = e { Some(t.to_string()) } else { None };
+    let trace = |action: &Action| match action {
+        Action::Trace(Trace::Sent { message, .. }) => {
+            Some(format!("send {}", show::message(message)))
+        }
+        Action::Trace(Trace::Received { message }) => {
+            Some(format!("recv {}", show::message(message)))
+        }
+        Action::Trace(other) => Some(format!("{other:?}")),
+        _ => None,
+    };
     out.iter().filter_map(trace).collect()
 }
 
 /// [`three_with_a_leader`], traced.
 fn traced() -> Cluster {
     three_with(|config| config.trace = true)
-}
-
-#[test]
-fn a_status_is_a_line_for_the_replica_and_one_for_each_follower() {
-    let mut cluster = three_with_a_leader();
-    cluster.step(ONE, Event::Transfer(Some(TWO)));
-    let status = |cluster: &Cluster, node| cluster.node(node).raft().status().to_string();
-    let expected = "\
-1: leader term=1 vote=1 leader=1 commit=1 last=1@1 durable=1 transfer=2
-  2 voter replicate match=1 next=2 in-flight=0
-  3 voter replicate match=1 next=2 in-flight=0";
-    assert_eq!(status(&cluster, ONE), expected);
-    let fresh = "2: follower term=0 vote=none leader=none commit=0 last=0@0 durable=0";
-    assert_eq!(status(&Cluster::new(2), TWO), fresh);
 }
 
 #[test]

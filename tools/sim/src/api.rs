@@ -6,7 +6,7 @@ use beachdb_node::{Action, EntryOutcome, Observed};
 use beachdb_proto::Reply;
 use beachdb_proto::Response;
 use beachdb_raft::message::{AppendOutcome, Body, SnapshotOutcome};
-use beachdb_raft::{Brief, Message, ProgressState, Trace};
+use beachdb_raft::{Message, ProgressState, Trace};
 use std::fmt::Write as _;
 
 const fn mix(hash: u64, word: u64) -> u64 {
@@ -47,9 +47,9 @@ pub fn digest(effect: &Action) -> u64 {
 fn digest_trace(trace: &Trace) -> u64 {
     let replica = |at: &ReplicaId| mix(at.node.0, at.incarnation);
     let list = |hash, all: &[ReplicaId]| all.iter().fold(hash, |hash, at| mix(hash, replica(at)));
-    let message = |message: &Brief| {
+    let message = |message: &Message| {
         let ends = mix(replica(&message.from), replica(&message.to));
-        mix(mix(ends, message.term.0), key_hash(message.kind.as_bytes()))
+        mix(mix(ends, message.term.0), key_hash(kind(&message.body).as_bytes()))
     };
     match trace {
         Trace::Role { role, term, leader, reason: _ } => {
@@ -60,7 +60,7 @@ fn digest_trace(trace: &Trace) -> u64 {
             mix(mix(mix(32, replica(candidate)), term.0), answer)
         }
         Trace::Sent { message: sent, after } => {
-            mix(mix(33, message(sent)), after.map_or(0, |io| io + 1))
+            mix(mix(33, message(sent)), after.map_or(0, |io| io.0 + 1))
         }
         Trace::Received { message: received } => mix(34, message(received)),
         Trace::Dropped { message: dropped, why: _ } => mix(35, message(dropped)),
@@ -83,6 +83,24 @@ fn digest_trace(trace: &Trace) -> u64 {
         Trace::Reads { round, answered } => mix(mix(43, *round), *answered as u64),
         Trace::Installed { index, term } => mix(mix(44, index.0), term.0),
         Trace::Fatal { reason: _ } => 45,
+    }
+}
+
+const fn kind(body: &Body) -> &'static str {
+    match body {
+        Body::PreVote { .. } => "pre-vote",
+        Body::PreVoteReply { .. } => "pre-vote-reply",
+        Body::Vote { .. } => "vote",
+        Body::VoteReply { .. } => "vote-reply",
+        Body::Append(_) => "append",
+        Body::AppendReply(_) => "append-reply",
+        Body::ReadIndex { .. } => "read-index",
+        Body::ReadIndexReply { .. } => "read-index-reply",
+        Body::Snapshot(_) => "snapshot",
+        Body::SnapshotReply(_) => "snapshot-reply",
+        Body::TransferNow => "transfer-now",
+        Body::Propose(_) => "propose",
+        Body::ProposeReply(_) => "propose-reply",
     }
 }
 
@@ -205,7 +223,16 @@ pub fn describe(effect: &Action) -> String {
         Action::Observed(Observed::Applied { index, term, payload, outcome }) => {
             format!("applied {}@{} {} bytes: {outcome:?}", index.0, term.0, payload.len())
         }
-        Action::Observed(Observed::Raft(trace)) => format!("raft {trace:?}"),
+        Action::Observed(Observed::Raft(trace)) => match trace {
+            Trace::Sent { message, after } => {
+                format!("raft sends {} after {after:?}", describe_message(message))
+            }
+            Trace::Received { message } => format!("raft receives {}", describe_message(message)),
+            Trace::Dropped { message, why } => {
+                format!("raft drops {}: {why}", describe_message(message))
+            }
+            other => format!("raft {other:?}"),
+        },
         other => format!("{other:?}"),
     }
 }
