@@ -284,13 +284,13 @@ fn a_follower_needs_no_second_snapshot_for_what_is_written_while_the_first_one_c
     cluster.hold(follower, beachdb_env::Lane::Maintenance, true);
     cluster.restart(follower);
     cluster.run_until(5_000, |c| c.node(leader).cx.replica.sender.lowest_source().is_some());
-    let started = cluster.node(leader).cx.replica.sender.counters().started;
+    let started = cluster.node(leader).cx.replica.sender.counters.started;
     for n in 0..200 {
         cluster.put(leader, &n.to_string(), &"y".repeat(1_000));
     }
     cluster.hold(follower, beachdb_env::Lane::Maintenance, false);
     cluster.run_until(20_000, |c| c.node(follower).applied() == c.node(leader).applied());
-    assert_eq!(cluster.node(leader).cx.replica.sender.counters().started, started);
+    assert_eq!(cluster.node(leader).cx.replica.sender.counters.started, started);
 }
 
 #[test]

@@ -158,113 +158,56 @@ pub struct Identity {
 
 /// Why this node cannot open a data directory.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum IdentityError {
     /// The operating system failed.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// The settings do not name a possible identity.
     #[error("{what}: {problem}")]
-    BadSetting {
-        /// The setting.
-        what: &'static str,
-        /// What is wrong with it.
-        problem: String,
-    },
-    /// The file is not an identity file, or damaged.
+    BadSetting { what: &'static str, problem: String },
     #[error(
         "{}: byte {offset}: expected {expected}, found {found}. Restore this file from a backup of the directory. A member of a \
          cluster can also return as a new one: beachd rejoin --data-dir {} --cluster-id NAME --node-id N. If this is the only copy \
          left, beachd recover makes a new cluster from it",
         path.display(), shell_path(path.parent().unwrap_or(path))
     )]
-    Corrupt {
-        /// The file.
-        path: PathBuf,
-        /// Where in it.
-        offset: usize,
-        /// What should be there.
-        expected: String,
-        /// What is there.
-        found: String,
-    },
-    /// A newer beachd wrote it.
+    Corrupt { path: PathBuf, offset: usize, expected: String, found: String },
     #[error(
         "{}: format version {found} is too new, this beachd reads up to version {VERSION}: use the newer beachd that wrote \
          this directory", path.display()
     )]
-    NewerVersion {
-        /// The file.
-        path: PathBuf,
-        /// Its version.
-        found: u32,
-    },
-    /// It is the data of another node or cluster.
+    NewerVersion { path: PathBuf, found: u32 },
     #[error(
         "{}: this directory belongs to {what} {found}, but beachd was started with {what} {expected}: \
          correct --{what} or --data-dir", path.display()
     )]
-    Foreign {
-        /// The file.
-        path: PathBuf,
-        /// `cluster-id` or `node-id`.
-        what: &'static str,
-        /// What the settings say.
-        expected: String,
-        /// What the file says.
-        found: String,
-    },
-    /// `beachd rejoin` was interrupted.
+    Foreign { path: PathBuf, what: &'static str, expected: String, found: String },
     #[error(
         "{}: beachd rejoin was interrupted while it moved the old data to {to}; run it again: beachd rejoin --data-dir {}",
         path.display(), shell_path(path.parent().unwrap_or(path))
     )]
-    Unfinished {
-        /// The file.
-        path: PathBuf,
-        /// Where the old data goes.
-        to: String,
-    },
-    /// `beachd recover` was interrupted.
+    Unfinished { path: PathBuf, to: String },
     #[error(
         "{}: beachd recover was interrupted before the new cluster was complete; run it again: beachd recover --data-dir {} \
          --force-new-cluster",
         path.display(), shell_path(path.parent().unwrap_or(path))
     )]
-    Unrecovered {
-        /// The file.
-        path: PathBuf,
-    },
-    /// `beachd restore` was interrupted.
+    Unrecovered { path: PathBuf },
     #[error(
         "{}: beachd restore was interrupted before all data was in this directory; run it again: beachd restore --data-dir {} \
          --from … --cluster-id …",
         path.display(), shell_path(path.parent().unwrap_or(path))
     )]
-    Unrestored {
-        /// The file.
-        path: PathBuf,
-    },
-    /// A split was interrupted, or the replica was removed.
+    Unrestored { path: PathBuf },
     #[error("{}: {why}, so this directory has no replica; beachctl region list shows the members that have one", path.display())]
-    NoReplica {
-        /// The file.
-        path: PathBuf,
-        /// Which of the two.
-        why: &'static str,
-    },
-    /// There is data, but no file that names its owner.
+    NoReplica { path: PathBuf, why: &'static str },
     #[error(
         "{}: the directory has data ({entry}) but no IDENTITY file: it is not a BeachDB data directory, or the file \
          was removed. Restore the file, or choose an empty directory. For a checkpoint, use beachd restore. If a node's IDENTITY is \
          lost, beachd rejoin lets it return to its cluster as a new member, and beachd recover makes a new cluster from the only copy",
         path.display()
     )]
-    Missing {
-        /// The directory.
-        path: PathBuf,
-        /// Something that is in it.
-        entry: String,
-    },
+    Missing { path: PathBuf, entry: String },
 }
 
 impl IdentityError {

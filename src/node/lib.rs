@@ -62,7 +62,6 @@ mod config;
 mod directory;
 mod events;
 mod identity;
-mod last_syncs;
 mod replica;
 mod requests;
 mod tally;

@@ -1,8 +1,7 @@
 //! What a node counts for STATS and for the driver's metrics.
 
-use crate::last_syncs::LastSyncs;
 use beachdb_base::{Nanos, ReplicaId, Term};
-use beachdb_proto::documents::{self, Recent};
+use beachdb_proto::documents::{self, LogSync, Recent};
 use beachdb_proto::{ErrorCode, Opcode};
 use std::collections::BTreeMap;
 
@@ -13,7 +12,9 @@ pub(crate) struct Tally {
     last_leader: Option<(ReplicaId, Term)>,
     led_at: Latest,
     stood_still_at: Latest,
-    syncs: LastSyncs,
+    /// The end, the duration, and the bytes of the last syncs, the newest first. A very slow disk
+    /// makes too few syncs for percentiles.
+    syncs: [Option<(Nanos, u64, u64)>; 5],
     /// The log group in flight, and since when.
     syncing: Option<(u64, Nanos)>,
 }
@@ -46,7 +47,8 @@ impl Tally {
     /// A group of the log was synced.
     pub(crate) fn synced(&mut self, now: Nanos, ns: u64, bytes: u64) {
         self.counts.log_written_bytes += bytes;
-        self.syncs.note(now, ns, bytes);
+        self.syncs.rotate_right(1);
+        self.syncs[0] = Some((now, ns, bytes));
     }
 
     /// Records which log group is in flight, if any.
@@ -57,7 +59,7 @@ impl Tally {
 
     /// How long the last sync took, or how long the present one has taken if that is longer.
     pub(crate) fn sync_ns(&self, now: Nanos) -> u64 {
-        self.syncs.last_ns().max(self.running_sync_ns(now))
+        self.syncs[0].map_or(0, |(_, ns, _)| ns).max(self.running_sync_ns(now))
     }
 
     pub(crate) fn running_sync_ns(&self, now: Nanos) -> u64 {
@@ -76,10 +78,11 @@ impl Tally {
 
     /// The recent events.
     pub(crate) fn recent(&self, now: Nanos) -> Recent {
+        let aged = |(end, ns, bytes)| LogSync { ns, bytes, age_ms: now.since(end) / 1_000_000 };
         Recent {
             leader_changes: self.led_at.recent(now),
             stood_still: self.stood_still_at.recent(now),
-            syncs: self.syncs.at(now).into(),
+            syncs: self.syncs.map(|sync| sync.map(aged)).into(),
             syncing_ms: self.syncing.map(|(_, since)| now.since(since) / 1_000_000),
         }
     }
@@ -93,10 +96,7 @@ pub struct Outcomes(BTreeMap<(Opcode, Option<ErrorCode>), u64>);
 impl Outcomes {
     /// Counts an answer.
     pub(crate) fn count(&mut self, opcode: Opcode, code: Option<ErrorCode>) {
-        match self.0.get_mut(&(opcode, code)) {
-            Some(count) => *count += 1,
-            None => _ = self.0.insert((opcode, code), 1),
-        }
+        *self.0.entry((opcode, code)).or_default() += 1;
     }
 
     /// Recounts a success as `BUSY`. Both counts happen in one turn of the loop, so that no scrape
@@ -125,6 +125,15 @@ impl Outcomes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn newest_syncs_are_kept_with_their_ages() {
+        let mut tally = Tally::default();
+        (1..=7).for_each(|ms| tally.synced(Nanos::from_millis(ms), ms, 10));
+        let syncs = tally.recent(Nanos::from_millis(10)).syncs.into_iter().flatten();
+        let kept: Vec<_> = syncs.map(|sync| (sync.ns, sync.age_ms)).collect();
+        assert_eq!(kept, [(7, 3), (6, 4), (5, 5), (4, 6), (3, 7)]);
+    }
     use beachdb_base::NodeId;
 
     #[test]

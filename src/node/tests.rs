@@ -869,7 +869,7 @@ fn a_snapshot_with_the_members_of_another_cluster_is_not_sent_but_waits_for_a_fl
     let old = [1, 2].map(|node| ReplicaId { node: NodeId(node), incarnation: 6 });
     let cluster = asked_for_a_snapshot(Membership::of_voters(old));
     let sender = &cluster.node(1).cx.replica.sender;
-    assert!(sender.wants_flush() && sender.status(Nanos::ZERO).is_empty());
+    assert!(sender.wants_flush && sender.status(Nanos::ZERO).is_empty());
 }
 
 /// A node whose flushed state has no members flushes again before it sends a snapshot, because
@@ -879,8 +879,7 @@ fn a_snapshot_of_nobody_is_not_sent_but_waits_for_a_flush() {
     let mut cluster = asked_for_a_snapshot(Membership::new());
     let node = &mut cluster.driver(1).node;
     assert!(
-        node.cx.replica.sender.wants_flush()
-            && node.cx.replica.sender.status(Nanos::ZERO).is_empty()
+        node.cx.replica.sender.wants_flush && node.cx.replica.sender.status(Nanos::ZERO).is_empty()
     );
     // The flush was behind the entry that says who the members are.
     let members = Membership::of_voters([node.replica()]);

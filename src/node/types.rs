@@ -32,35 +32,22 @@ impl Origin {
 
 /// What happens to a node, apart from the [commands](crate::Node::submit) of clients. One turn of
 /// the loop is any number of events and then [`Event::EndOfTurn`].
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Event {
-    /// The client of a connection has proved to have a certificate with these names. Comes before
-    /// its requests.
-    Certificate {
-        /// The connection.
-        conn: u64,
-        /// In lower case.
-        names: Vec<String>,
-    },
+    /// The client of a connection has proved to have a certificate with these names, which are in
+    /// lower case. Comes before its requests.
+    Certificate { conn: u64, names: Vec<String> },
     /// A connection is closed, so its requests need no answer. Its proposed writes continue.
-    ConnectionClosed {
-        /// The connection.
-        conn: u64,
-    },
+    ConnectionClosed { conn: u64 },
     /// A watch is answered now, as if its time to wait had ended. Ignored for any other request.
     EndWait(Origin),
     /// A job of this node finished.
     JobDone(Completion),
     /// A message from another replica arrived. One that is not for this very replica is dropped and
-    /// counted, and so is one from another cluster.
-    Peer {
-        /// The message.
-        message: Message,
-        /// The cluster that the sender named on the message's connection.
-        cluster: ClusterUid,
-        /// The message arrived at this machine after this time, as far as the driver knows. The
-        /// time is not later than now.
-        after: Nanos,
-    },
+    /// counted, and so is one from another cluster. The sender has named its `cluster` on the
+    /// connection. As far as the driver knows, the message reached this machine `after` that time,
+    /// which is not later than now.
+    Peer { message: Message, cluster: ClusterUid, after: Nanos },
     /// The connection to this replica broke, so messages in flight may be lost.
     PeerUnreachable(ReplicaId),
     /// The connection for snapshot chunks to this replica broke, so chunks in flight may be lost.
@@ -71,22 +58,11 @@ pub enum Event {
     /// repeated when the replica reports different facts.
     PeerUp(PeerFacts),
     /// A member that has begun its log sends the initial members of the cluster.
-    Begin {
-        /// The sender.
-        from: ReplicaId,
-        /// The uid of the cluster.
-        cluster: ClusterUid,
-        /// The first members.
-        members: Membership,
-    },
-    /// The result of [`Action::Introduce`]. Dropped if it is no longer needed.
-    Introduced {
-        /// The token of the action.
-        token: u64,
-        /// The node that answered at the address, with the addresses that it advertises. An error
-        /// explains to the operator why the node cannot be added.
-        result: Result<Member, String>,
-    },
+    Begin { from: ReplicaId, cluster: ClusterUid, members: Membership },
+    /// The result of [`Action::Introduce`]: the node that answered, with the addresses that it
+    /// advertises. An error explains to the operator why the node cannot be added. The event is
+    /// dropped if it is no longer needed.
+    Introduced { token: u64, result: Result<Member, String> },
     /// Time has passed. The node needs a tick at [`Node::next_wakeup`](crate::Node::next_wakeup),
     /// and accepts one at any time.
     Tick,
@@ -127,29 +103,15 @@ pub struct PeerFacts {
 
 /// What the driver must do, in order.
 #[derive(Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Action {
-    /// Send this reply.
-    Reply {
-        /// To whom.
-        origin: Origin,
-        /// The request's opcode.
-        opcode: Opcode,
-        /// The reply.
-        reply: Reply,
-        /// Where its time went up to now.
-        path: Breakdown,
-    },
+    /// Send the reply to a request. `path` shows where its time went up to now.
+    Reply { origin: Origin, opcode: Opcode, reply: Reply, path: Breakdown },
     /// An operator wants to add this node. Connect to the address, do the handshake, and report the
     /// node's identity by [`Event::Introduced`] with the same token. One introduction runs at a
-    /// time, and the driver gives up by itself after a while.
-    Introduce {
-        /// The token that [`Event::Introduced`] returns.
-        token: u64,
-        /// The number that the node at the address must have.
-        node: NodeId,
-        /// `HOST:PORT` for peers, as the operator gave it.
-        address: String,
-    },
+    /// time, and the driver gives up by itself after a while. The node at the address must have the
+    /// number `node`.
+    Introduce { token: u64, node: NodeId, address: String },
     /// Carry this to the replica it is addressed to. It may be lost, and need not stay in order.
     Send(Message),
     /// This node belongs to a cluster from now on. This happens once in a directory's life. Peers
@@ -158,14 +120,7 @@ pub enum Action {
     Belongs(ClusterUid),
     /// Send the initial members to this blank replica, before any later message. They become
     /// [`Event::Begin`] there.
-    Begin {
-        /// To whom.
-        to: ReplicaId,
-        /// The uid of the cluster.
-        cluster: ClusterUid,
-        /// The first members.
-        members: Membership,
-    },
+    Begin { to: ReplicaId, cluster: ClusterUid, members: Membership },
     /// Run the replica in this region's [directory](crate::region_dir), unless it runs already or
     /// was removed.
     StartRegion(RegionId),
@@ -185,32 +140,16 @@ pub enum Action {
 
 /// What a checker sees of the inside of a node.
 #[derive(Clone, PartialEq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Observed {
     /// A step of the algorithm.
     Raft(Trace),
     /// An entry was applied.
-    Applied {
-        /// Its index.
-        index: LogIndex,
-        /// Its term.
-        term: Term,
-        /// Its batch.
-        payload: Bytes,
-        /// The outcome of applying it.
-        outcome: EntryOutcome,
-    },
-    /// A snapshot replaced the state.
-    Installed {
-        /// The last entry in it.
-        index: LogIndex,
-        /// Its term.
-        term: Term,
-    },
+    Applied { index: LogIndex, term: Term, payload: Bytes, outcome: EntryOutcome },
+    /// A snapshot that ends with this entry replaced the state.
+    Installed { index: LogIndex, term: Term },
     /// The log has released its entries up to this one.
-    Released {
-        /// The last one that is gone.
-        index: LogIndex,
-    },
+    Released { index: LogIndex },
 }
 
 /// The purpose of a single handshake with a node that is no member.

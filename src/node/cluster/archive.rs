@@ -3,11 +3,9 @@
 //! Invariant: the node offers only entries that it has applied. They are committed, so it needs no
 //! other node, and any member gives the same bytes.
 
-use super::backup::value;
+use super::commands::value;
 use crate::replica::Replica;
-use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::table::Ticket;
 use crate::requests::tasks::{self, with};
 use beachdb_base::LogIndex;
@@ -38,13 +36,12 @@ impl ArchiveReads {
     ) -> Result<(), Refusal> {
         let refusal = |why| Err(Refusal::new(ErrorCode::BadRequest, Effect::None, why));
         if cx.replica.machine().applied().0 == LogIndex::ZERO {
-            return Err(busy(cx, "this node has no data yet"));
+            return Err(cx.retry_later(Effect::None, RETRY_MS, "this node has no data yet"));
         }
         match read {
             ArchiveRead::Report(report) => {
                 cx.replica.archiver_reports(cx.now, report);
-                let state = log_state(&cx.replica).encode();
-                cx.finish(ticket, value(state.into(), cx.replica.machine().last_seq()));
+                cx.finish(ticket, value(cx, log_state(&cx.replica).encode()));
                 Ok(())
             }
             ArchiveRead::Entries { uid, .. } if uid != cx.replica.cluster_uid() => {
@@ -67,7 +64,8 @@ impl ArchiveReads {
         through: LogIndex,
     ) -> Result<(), Refusal> {
         if Rc::strong_count(&self.pages) > MAX_JOBS {
-            return Err(busy(cx, "this node is reading its log for other archivers; retry"));
+            let message = "this node is reading its log for other archivers; retry";
+            return Err(cx.retry_later(Effect::None, RETRY_MS, message));
         }
         cx.admit(ticket)?;
 
@@ -76,16 +74,10 @@ impl ArchiveReads {
         tasks::serve(cx, Rc::clone(ticket), async move |_| {
             let page = tasks::job(Lane::Maintenance, || encode_page(read)).await;
             drop(place);
-            Ok(value(page, with(|cx| cx.replica.machine().last_seq())))
+            Ok(with(|cx| value(cx, page)))
         });
         Ok(())
     }
-}
-
-impl Feature for ArchiveReads {}
-
-fn busy(cx: &mut Context, why: &str) -> Refusal {
-    cx.admission.busy(Effect::None, BusyReason::Prerequisite, RETRY_MS, why)
 }
 
 fn last_offered(replica: &Replica) -> LogIndex {
@@ -127,7 +119,7 @@ fn read_job(replica: &Replica, from: LogIndex, through: LogIndex) -> ReadEntries
     match log.entries(from, through, PAGE_BYTES) {
         Some(entries) => Box::new(|| Ok(entries)),
         // Entries that have left memory are durable. Later ones may not be.
-        None => log.read_job(from, through.min(replica.io.durable().to()), PAGE_BYTES),
+        None => log.read_job(from, through.min(replica.io.durable.to()), PAGE_BYTES),
     }
 }
 

@@ -18,14 +18,13 @@
 //!   connection, or after [`IDLE_NS`] without a request.
 
 use super::archive;
-use crate::requests::admission::BusyReason;
+use super::commands::value;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::table::{Slot, Ticket};
 use crate::requests::tasks::{self, with};
 use beachdb_base::archive::Position;
 use beachdb_base::backup::{BackupRead, PART_BYTES, RegionHead};
-use beachdb_base::{LogIndex, Membership, Nanos, RegionId, SequenceNumber};
+use beachdb_base::{LogIndex, Membership, Nanos, RegionId};
 use beachdb_engine::LiveKeys;
 use beachdb_engine::snapshot::SnapshotBody;
 use beachdb_env::Lane;
@@ -68,10 +67,6 @@ struct Progress {
 #[derive(Clone, Default)]
 pub(crate) struct Backups(Rc<RefCell<Progress>>);
 
-pub(super) const fn value(value: Bytes, applied: SequenceNumber) -> Response {
-    Response::Value { seq: applied, applied, value }
-}
-
 impl Backups {
     /// Admits a request for the head or for a part, or returns its refusal.
     pub fn admit(
@@ -93,12 +88,7 @@ impl Backups {
             }
             (_, None) if progress.by_connection.len() >= MAX_BACKUPS => {
                 let message = format!("{MAX_BACKUPS} backups of this node are in progress; retry");
-                return Err(cx.admission.busy(
-                    Effect::None,
-                    BusyReason::Prerequisite,
-                    RETRY_MS,
-                    message,
-                ));
+                return Err(cx.retry_later(Effect::None, RETRY_MS, message));
             }
             (BackupRead::Part(at), Some(Backup::Idle(Source::Tables(source), _)))
                 if at < source.meta.bytes => {}
@@ -180,7 +170,8 @@ impl Backups {
                 reply = Position { index, revision: head.last_seq, ..time }.encode();
             }
             reply.extend(head.encode());
-            Ok((value(reply.into(), head.last_seq), source))
+            let seq = head.last_seq;
+            Ok((Response::Value { seq, applied: seq, value: reply.into() }, source))
         })
     }
 
@@ -199,9 +190,7 @@ impl Backups {
         };
         if is_taken {
             let message = "this node has a full disk, and serves one backup at a time; retry";
-            return Err(with(|cx| {
-                cx.admission.busy(Effect::None, BusyReason::Prerequisite, RETRY_MS, message)
-            }));
+            return Err(with(|cx| cx.retry_later(Effect::None, RETRY_MS, message)));
         }
 
         let members = with(|cx| cx.replica.rows().members_at(through).cloned());
@@ -213,9 +202,23 @@ impl Backups {
         self.0.borrow_mut().is_building = true;
         let built = tasks::job(Lane::Flush, || build.run()).await;
         self.0.borrow_mut().is_building = false;
-        let files =
-            built.map_err(|error| ticket.refusal(ErrorCode::ReadError, error.to_string()))?;
+        let files = built.map_err(|error| ticket.read_error(error))?;
         Ok(Some(SnapshotSource::new(files, members)))
+    }
+
+    pub fn tick(&mut self, cx: &Context) {
+        let is_over =
+            |it: &Backup| matches!(it, Backup::Idle(_, since) if cx.now.since(*since) >= IDLE_NS);
+        self.0.borrow_mut().by_connection.retain(|_, backup| !is_over(backup));
+    }
+
+    pub fn drop_cancelled(&mut self) {
+        let is_cancelled = |it: &Backup| matches!(it, Backup::Working(ticket) if !ticket.is_open());
+        self.0.borrow_mut().by_connection.retain(|_, backup| !is_cancelled(backup));
+    }
+
+    pub fn connection_closed(&mut self, conn: u64) {
+        self.0.borrow_mut().by_connection.remove(&conn);
     }
 }
 
@@ -228,22 +231,18 @@ async fn read_part(ticket: &Slot, source: SnapshotSource, offset: u64) -> Part {
     let source = (left > PART_BYTES as u64).then_some(Source::Tables(source));
 
     let part = tasks::job(Lane::Maintenance, read).await;
-    let (part, _) =
-        part.map_err(|error| ticket.refusal(ErrorCode::ReadError, error.to_string()))?;
-    Ok((value(part, with(|cx| cx.replica.machine().last_seq())), source))
+    let (part, _) = part.map_err(|error| ticket.read_error(error))?;
+    Ok((with(|cx| value(cx, part)), source))
 }
 
 async fn read_keys(ticket: &Slot, mut keys: Box<LiveKeys>) -> Part {
     loop {
         let (slice, rest) = tasks::job(Lane::Maintenance, || (keys.next_slice(), keys)).await;
-        let slice =
-            slice.map_err(|error| ticket.refusal(ErrorCode::ReadError, error.to_string()))?;
-        let applied = with(|cx| cx.replica.machine().last_seq());
-        match slice {
+        match slice.map_err(|error| ticket.read_error(error))? {
             // An empty reply would end the download.
             Some(bytes) if bytes.is_empty() => keys = rest,
-            Some(bytes) => return Ok((value(bytes.into(), applied), Some(Source::Keys(rest)))),
-            None => return Ok((value(Bytes::new(), applied), None)),
+            Some(bytes) => return Ok((with(|cx| value(cx, bytes)), Some(Source::Keys(rest)))),
+            None => return Ok((with(|cx| value(cx, Bytes::new())), None)),
         }
     }
 }
@@ -287,21 +286,4 @@ fn head_of(cx: &Context, source: &Source) -> Option<(LogIndex, RegionHead)> {
         description,
     };
     Some((body.applied_index, head))
-}
-
-impl Feature for Backups {
-    fn tick(&mut self, cx: &mut Context) {
-        let is_over =
-            |it: &Backup| matches!(it, Backup::Idle(_, since) if cx.now.since(*since) >= IDLE_NS);
-        self.0.borrow_mut().by_connection.retain(|_, backup| !is_over(backup));
-    }
-
-    fn drop_cancelled(&mut self, _cx: &mut Context) {
-        let is_cancelled = |it: &Backup| matches!(it, Backup::Working(ticket) if !ticket.is_open());
-        self.0.borrow_mut().by_connection.retain(|_, backup| !is_cancelled(backup));
-    }
-
-    fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
-        self.0.borrow_mut().by_connection.remove(&conn);
-    }
 }

@@ -26,7 +26,6 @@ use crate::identity::Claim;
 use crate::replica::Replica;
 use crate::requests::barrier;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_raft::LogStore;
 
@@ -137,5 +136,3 @@ fn yield_to(cx: &mut Context, claim: Claim) {
         cx.replica.log_mut().bootstrap(Membership::new());
     }
 }
-
-impl Feature for Claims {}

@@ -2,12 +2,13 @@
 
 use crate::replica::Phase;
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
-use crate::requests::admission::{BusyReason, access};
+use crate::requests::admission::access;
 use crate::requests::context::Context;
 use crate::requests::table::Slot;
 use crate::requests::{Requests, barrier};
 use beachdb_proto::Refusal;
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
+use bytes::Bytes;
 
 /// Refuses a command unless this node leads, and can judge the rights of its sender.
 pub(super) fn check_leader(cx: &mut Context, requests: &Requests) -> Result<(), Refusal> {
@@ -37,7 +38,7 @@ pub(super) fn check_admin_again(
 /// Refuses an admin's command while another node may have acknowledged a change of users that this
 /// leader has not applied.
 fn check_forwarded_users(cx: &mut Context, requests: &Requests) -> Result<(), Refusal> {
-    match requests.writes.awaits_user_change(cx) {
+    match requests.writes.proposals.awaits_user_change(&cx.replica) {
         true => Err(access::users_unknown(cx, Opcode::Admin)),
         false => Ok(()),
     }
@@ -50,9 +51,15 @@ pub(super) fn done(cx: &Context) -> Response {
     Response::Written { index, first_seq: seq, last_seq: seq }
 }
 
+/// The reply that carries the result of a query, or a part of a backup or an archive.
+pub(super) fn value(cx: &Context, value: impl Into<Bytes>) -> Response {
+    let applied = cx.replica.machine().last_seq();
+    Response::Value { seq: applied, applied, value: value.into() }
+}
+
 /// The command has to wait for another one.
 pub(super) fn busy(cx: &mut Context, why: &str) -> Refusal {
-    cx.admission.busy(Effect::NotApplied, BusyReason::Prerequisite, NO_LEADER_RETRY_MS, why)
+    cx.retry_later(Effect::NotApplied, NO_LEADER_RETRY_MS, why)
 }
 
 /// A command that cannot be carried out.

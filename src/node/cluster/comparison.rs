@@ -13,7 +13,6 @@ use crate::replica::Replica;
 use crate::replica::apply::checksum::Checksum;
 use crate::replica::disk::note::{self, Note};
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, ReplicaId, SequenceNumber};
 use beachdb_proto::documents::ReplicasStatus;
 use beachdb_proto::{Digest, Mark};
@@ -142,5 +141,3 @@ impl Comparison {
         ReplicasStatus { differs_from, outliers }
     }
 }
-
-impl Feature for Comparison {}

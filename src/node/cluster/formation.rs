@@ -55,7 +55,6 @@
 
 use super::readiness;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use beachdb_base::checksum;
 
 use crate::replica::{Phase, Replica};
@@ -95,6 +94,12 @@ impl Default for Listening {
     fn default() -> Self {
         Self::For(0)
     }
+}
+
+/// A voter at these addresses, which are not checked yet.
+pub(crate) fn voter(replica: ReplicaId, peer: &str, client: &str) -> Member {
+    let (peer_address, client_address) = (peer.to_owned(), client.to_owned());
+    Member { replica, role: MemberRole::Voter, peer_address, client_address }
 }
 
 fn names_and_addresses(members: &Membership) -> String {
@@ -196,13 +201,8 @@ impl Formation {
                 "cluster: ignored a list of initial members without this node from={from} node={me} members={names}"
             );
         } else {
-            self.begin(
-                cx,
-                requests,
-                cluster,
-                members,
-                &format!("received the initial members from {from}"),
-            );
+            let why = format!("received the initial members from {from}");
+            self.begin(cx, requests, cluster, members, &why);
         }
     }
 
@@ -232,28 +232,16 @@ impl Formation {
             self.log_why_not_formed(cx);
             return;
         }
+        let config = cx.replica.config();
         let mut members = Membership::new();
-        let voter = |replica, peer: &str, client: &str| Member {
-            replica,
-            role: MemberRole::Voter,
-            peer_address: peer.to_owned(),
-            client_address: client.to_owned(),
-        };
-        members.insert(voter(
-            me,
-            &cx.replica.config().peer_address,
-            &cx.replica.config().client_address,
-        ));
+        members.insert(voter(me, &config.peer_address, &config.client_address));
         for facts in facts {
             members.insert(voter(facts.replica, &facts.peer_address, &facts.client_address));
         }
         match members.check() {
             Ok(()) => {
-                let (cluster, why) = (
-                    cx.replica.config().new_cluster,
-                    "every node of --initial-cluster is connected",
-                );
-                self.begin(cx, requests, cluster, members, why);
+                let why = "every node of --initial-cluster is connected";
+                self.begin(cx, requests, config.new_cluster, members, why);
             }
             Err(error) => log::error!("cluster: cannot be formed error={:?}", error.to_string()),
         }
@@ -300,8 +288,6 @@ impl Formation {
         cx.replica.kick_log(cx.now);
     }
 }
-
-impl Feature for Formation {}
 
 /// The list in `--initial-cluster`, while this node may form a cluster from it.
 fn founding_list(replica: &Replica) -> Option<&BTreeMap<NodeId, String>> {

@@ -3,7 +3,7 @@
 //! A node that is restored without a list of members knows no other node from its flags. However,
 //! its backup has the old members. If the node has the address of one of them, it asks the others
 //! whether they are *rivals* before it serves. A rival runs a cluster with the same name that was
-//! made from the [same data](crate::replica::descent), and in which the asking node is no member.
+//! made from the [same data](crate::replica::lineage), and in which the asking node is no member.
 //! The question is a [survey](super::survey).
 //!
 //! | The asked node | Result |
@@ -24,7 +24,6 @@ use crate::replica::Replica;
 use crate::replica::disk::note::{self, Note};
 use crate::requests::barrier;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use beachdb_base::{ClusterUid, Member, Nanos, NodeId};
 use beachdb_env::IoResult;
 use beachdb_proto::{Asker, Survey, SurveyReply};
@@ -191,17 +190,15 @@ impl Inquiry {
 
     /// When the node asks, or stops waiting for the answers.
     fn due_at(&self, cx: &Context) -> Option<Nanos> {
-        let Some(asked_at) = self.asked_at else {
-            return (self.asks_anybody() && !cx.replica.state().is_out_of_service())
-                .then_some(Nanos::ZERO);
-        };
-        if cx.replica.lifecycle().is_inquiring() {
-            return Some(if self.unanswered == 0 { asked_at } else { asked_at.plus(PATIENCE_NS) });
+        let asks = self.asks_anybody() && !cx.replica.state().is_out_of_service();
+        match self.asked_at {
+            Some(at) if cx.replica.lifecycle().is_inquiring() => {
+                Some(if self.unanswered == 0 { at } else { at.plus(PATIENCE_NS) })
+            }
+            Some(at) if asks => Some(at.plus(REPEAT_NS)),
+            None if asks => Some(Nanos::ZERO),
+            _ => None,
         }
-        if !self.asks_anybody() || cx.replica.state().is_out_of_service() {
-            return None;
-        }
-        Some(asked_at.plus(REPEAT_NS))
     }
 
     pub fn end_turn(&mut self, cx: &mut Context) {
@@ -221,5 +218,3 @@ impl Inquiry {
         }
     }
 }
-
-impl Feature for Inquiry {}

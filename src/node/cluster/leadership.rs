@@ -21,7 +21,6 @@
 use crate::replica::Phase;
 use crate::requests::Requests;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_raft as raft;
 use beachdb_raft::ProgressState;
@@ -42,14 +41,13 @@ pub(crate) struct LeadershipOffers {
 
 impl LeadershipOffers {
     /// A leader that serves badly offers leadership to the next voter that keeps up with the log.
-    /// Called every tick.
+    /// Called every tick, before its proposals. A leader gets a tick for each heartbeat.
     pub fn offer_lead(&mut self, cx: &mut Context, requests: &mut Requests) {
-        if self.leads_since != cx.replica.io.leads_since() {
-            let leads_since = cx.replica.io.leads_since();
-            let next_at = cx.replica.io.leads_since().plus(OFFER_EVERY_NS);
-            *self = Self { last: None, next_at, leads_since };
+        let leads_since = cx.replica.io.leads_since();
+        if self.leads_since != leads_since {
+            *self = Self { last: None, next_at: leads_since.plus(OFFER_EVERY_NS), leads_since };
         }
-        let wants_successor = cx.replica.serves_badly() || cx.replica.sender.has_damage();
+        let wants_successor = cx.replica.serves_badly() || cx.replica.sender.has_damage;
         if !cx.replica.leads()
             || cx.replica.phase() != Phase::Running
             || cx.now < self.next_at
@@ -67,7 +65,7 @@ impl LeadershipOffers {
         let next = voters.iter().find(|node| **node > after).or(voters.first());
         let (Some(to), None) = (next.copied(), status.transfer) else { return };
         self.last = Some(to);
-        cx.replica.sender.forget_damage();
+        cx.replica.sender.has_damage = false;
         log::warn!(
             "leadership: offered to another node, because this one serves clients or followers badly to={to}"
         );
@@ -75,7 +73,3 @@ impl LeadershipOffers {
         requests.tell_raft(cx, raft::Event::Transfer(Some(to)));
     }
 }
-
-// Offers need no wakeup, because a leader gets a tick for each heartbeat. The node calls
-// `offer_lead` itself, because an offer must precede the proposals of that tick.
-impl Feature for LeadershipOffers {}

@@ -6,7 +6,6 @@
 
 use crate::Action;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use beachdb_base::{ClusterUid, Nanos, NodeId};
 use beachdb_proto::SurveyReply;
 use std::collections::BTreeMap;
@@ -56,5 +55,3 @@ impl Listed {
         cx.wake_at(self.next_round);
     }
 }
-
-impl Feature for Listed {}

@@ -32,9 +32,7 @@ use super::commands::refusal;
 use crate::identity;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
-use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::table::State;
 use crate::requests::table::Ticket;
 use crate::requests::tasks::{self, with};
@@ -89,16 +87,10 @@ impl Maintenance {
         ticket: &Ticket,
         dir: &str,
     ) -> Result<(), Refusal> {
-        let not_applied = proto::Effect::NotApplied;
         let dir = target(dir, cx.replica.config().root()).map_err(refusal)?;
         if let Some(other) = self.checkpoint.as_ref().filter(|it| is_running(it)) {
             let message = format!("another checkpoint is in progress: {}", other.borrow().dir);
-            return Err(cx.admission.busy(
-                not_applied,
-                BusyReason::Prerequisite,
-                RETRY_MS,
-                message,
-            ));
+            return Err(cx.retry_later(proto::Effect::NotApplied, RETRY_MS, message));
         }
         // Use the members at the applied entry, because a node that was just added may have flushed
         // nothing yet.
@@ -116,12 +108,7 @@ impl Maintenance {
         let status = Rc::new(RefCell::new(documents::Checkpoint {
             dir: dir.display().to_string(),
             state: "flushing".to_owned(),
-            error: None,
-            applied: None,
-            last_seq: None,
-            done_bytes: 0,
-            bytes: 0,
-            ms: 0,
+            ..documents::Checkpoint::default()
         }));
         self.checkpoint = Some(Rc::clone(&status));
 
@@ -149,15 +136,9 @@ impl Maintenance {
 
     /// ADMIN verify arrived.
     pub fn verify(&mut self, cx: &mut Context, ticket: &Ticket, rate: u64) -> Result<(), Refusal> {
-        let not_applied = proto::Effect::NotApplied;
         if self.verify.as_ref().is_some_and(is_running) {
             let message = "a check of all files is already running; STATUS reports its progress";
-            return Err(cx.admission.busy(
-                not_applied,
-                BusyReason::Prerequisite,
-                RETRY_MS,
-                message,
-            ));
+            return Err(cx.retry_later(proto::Effect::NotApplied, RETRY_MS, message));
         }
         let log_dir = cx.replica.config().dir.join("raft");
         let scrub = cx.replica.machine().scrub(Some((LogKind::RaftLog, log_dir)));
@@ -171,8 +152,6 @@ impl Maintenance {
         Ok(())
     }
 }
-
-impl Feature for Maintenance {}
 
 fn is_stopping(cx: &Context) -> bool {
     cx.replica.phase() != Phase::Running

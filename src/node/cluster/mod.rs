@@ -1,12 +1,16 @@
 //! [`Cluster`]: forming a cluster, and the commands of operators: members, leadership, regions,
 //! checkpoints, and checks of all files.
+//!
+//! A feature does its timed work in [`Cluster::end_turn`], and asks for the next turn with
+//! [`Context::wake_at`]. There is no call for a change of role: `cx.replica.io.leads_since()`
+//! identifies a leadership. While the data directory is in doubt, the features get no ticks, and
+//! their wakeups do not count.
 
 use crate::PeerFacts;
 use crate::identity::Claim;
 use crate::replica::apply::Applied;
 use crate::requests::Requests;
 use crate::requests::context::Context;
-use crate::requests::feature::{Feature, features};
 use crate::requests::table::Ticket;
 use crate::requests::writes::commands::{change_users, invalid_change, trim_history};
 use backup::Backups;
@@ -56,28 +60,27 @@ pub mod survey;
 pub mod tokens;
 pub mod transfers;
 
-features! {
-    /// The features that serve operators and other nodes. They may use [`Requests`] to propose.
-    struct Cluster {
-        pub formation: Formation,
-        pub offers: LeadershipOffers,
-        pub members: Members,
-        pub transfers: Transfers,
-        pub claims: Claims,
-        pub mixed_tokens: MixedTokens,
-        pub inquiry: Inquiry,
-        pub listed: Listed,
-        pub rivals: Rivals,
-        pub comparison: Comparison,
-        pub removals: Removals,
-        record: StateRecord,
-        pub maintenance: Maintenance,
-        pub backups: Backups,
-        pub archive: archive::ArchiveReads,
-        pub queries: queries::Queries,
-        splits: Splits,
-        hosting: Hosting,
-    }
+/// The features that serve operators and other nodes. They may use [`Requests`] to propose.
+#[derive(Default)]
+pub(crate) struct Cluster {
+    pub formation: Formation,
+    pub offers: LeadershipOffers,
+    pub members: Members,
+    pub transfers: Transfers,
+    pub claims: Claims,
+    pub mixed_tokens: MixedTokens,
+    pub inquiry: Inquiry,
+    pub listed: Listed,
+    pub rivals: Rivals,
+    pub comparison: Comparison,
+    pub removals: Removals,
+    record: StateRecord,
+    pub maintenance: Maintenance,
+    pub backups: Backups,
+    pub archive: archive::ArchiveReads,
+    pub queries: queries::Queries,
+    splits: Splits,
+    hosting: Hosting,
 }
 
 /// Admits a change that every node accepts, and forwards to the leader like a write.
@@ -166,19 +169,12 @@ impl Cluster {
         request: RegionRequest<'_>,
     ) -> Result<(), Refusal> {
         let Self { splits, maintenance, hosting, .. } = self;
+        let mut begin_split =
+            |key, child| splits.begin_split(cx, requests, maintenance, ticket, key, child);
         let change = match request {
-            RegionRequest::CheckSplit(key) => {
-                return splits.begin_split(cx, requests, maintenance, ticket, key, None);
-            }
+            RegionRequest::CheckSplit(key) => return begin_split(key, None),
             RegionRequest::Split { key, child, leader } => {
-                return splits.begin_split(
-                    cx,
-                    requests,
-                    maintenance,
-                    ticket,
-                    key,
-                    Some((child, leader)),
-                );
+                return begin_split(key, Some((child, leader)));
             }
             RegionRequest::Host(region) => return hosting.host(cx, ticket, region),
             RegionRequest::Drop(incarnation) => {
@@ -191,6 +187,25 @@ impl Cluster {
         };
         // These two need no preparation, so they are writes like any other.
         requests.writes.admit_own(cx, ticket, &WriteBatch::keys(&change))
+    }
+
+    /// Does the work that needs no exact time. The node calls it at least once a second.
+    pub fn tick(&mut self, cx: &mut Context) {
+        removals::check_replacement(cx);
+        self.backups.tick(cx);
+    }
+
+    /// Drops the tickets of cancelled requests.
+    pub fn drop_cancelled(&mut self) {
+        self.members.drop_cancelled();
+        self.backups.drop_cancelled();
+    }
+
+    /// An entry was applied. The state may already include later entries of the same slice.
+    pub fn applied(&mut self, cx: &mut Context, entry: &Applied) {
+        self.members.applied(cx, entry);
+        self.mixed_tokens.record(&cx.replica);
+        self.removals.applied(cx, entry);
     }
 
     /// Lets each feature do the work that is due, and ask for its next turn. The record comes last,

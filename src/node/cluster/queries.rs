@@ -3,11 +3,9 @@
 //! The answers come from the applied state, without a read index. The pages of `beachctl usage`
 //! are read in [`Lane::Maintenance`], so that they delay no other read.
 
-use super::backup::value;
+use super::commands::value;
 use crate::requests::Requests;
-use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::reads::pager::Pager;
 use crate::requests::table::Slot;
 use crate::requests::table::Ticket;
@@ -16,8 +14,8 @@ use beachdb_base::query::Query;
 use beachdb_base::usage::UsageCursor;
 use beachdb_base::usage::UsagePage;
 use beachdb_env::Lane;
+use beachdb_proto::Effect;
 use beachdb_proto::Refusal;
-use beachdb_proto::{Effect, ErrorCode};
 use beachdb_store::kv::ReadFault;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -46,8 +44,7 @@ impl Queries {
             Query::Timeline(seq) => serde_json::to_vec(&cx.replica.timeline(seq, cx.now)),
             Query::Written => serde_json::to_vec(&written(cx, requests, ticket)),
         };
-        let json = json.expect("the document has string keys");
-        cx.finish(ticket, value(json.into(), cx.replica.machine().last_seq()));
+        cx.finish(ticket, value(cx, json.expect("the document has string keys")));
         Ok(())
     }
 
@@ -60,12 +57,7 @@ impl Queries {
     ) -> Result<(), Refusal> {
         if Rc::strong_count(&self.pages) > MAX_JOBS {
             let message = "this node is measuring keys for other clients; retry";
-            return Err(cx.admission.busy(
-                Effect::None,
-                BusyReason::Prerequisite,
-                RETRY_MS,
-                message,
-            ));
+            return Err(cx.retry_later(Effect::None, RETRY_MS, message));
         }
         cx.admit(ticket)?;
         let ticket = Rc::clone(ticket);
@@ -89,9 +81,8 @@ impl Queries {
         tasks::serve(cx, ticket, async move |ticket| {
             let page = tasks::job(Lane::Maintenance, read).await;
             drop(place);
-            let page =
-                page.map_err(|fault| ticket.refusal(ErrorCode::ReadError, fault.to_string()))?;
-            Ok(value(page.into(), with(|cx| cx.replica.machine().last_seq())))
+            let page = page.map_err(|fault| ticket.read_error(fault))?;
+            Ok(with(|cx| value(cx, page)))
         });
         Ok(())
     }
@@ -101,7 +92,7 @@ impl Queries {
 /// without a login, and for deleted users and replaced tokens.
 fn written<'a>(cx: &'a Context, requests: &Requests, ticket: &Slot) -> BTreeMap<&'a str, u64> {
     let mut by_name = BTreeMap::new();
-    for (id, bytes) in requests.writes.written() {
+    for (id, bytes) in &requests.writes.written {
         let user = cx.replica.rows().users().of_id(id.0);
         *by_name.entry(user.map_or("", |known| &known.user.name)).or_default() += bytes;
     }
@@ -112,5 +103,3 @@ fn written<'a>(cx: &'a Context, requests: &Requests, ticket: &Slot) -> BTreeMap<
     }
     by_name
 }
-
-impl Feature for Queries {}

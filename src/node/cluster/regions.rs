@@ -9,7 +9,6 @@ use super::commands::refusal;
 use super::commands::{self, busy};
 use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::table::State;
 use crate::requests::table::Ticket;
 use crate::requests::tasks::{self, with};
@@ -45,12 +44,8 @@ impl Hosting {
         }
         let node_id = cx.replica.identity().node_id;
         // Any other replica may not know the users, so it could not recognize an admin.
-        let Some(own) = cx
-            .replica
-            .regions()
-            .own()
-            .filter(|_| cx.replica.is_member() && cx.replica.has_caught_up())
-        else {
+        let knows_users = cx.replica.is_member() && cx.replica.has_caught_up();
+        let Some(own) = cx.replica.regions().own().filter(|_| knows_users) else {
             return Err(refusal(format!(
                 "this replica of node {node_id} is not a member, or has not caught up; use the port of another region on this node"
             )));
@@ -106,10 +101,8 @@ impl Hosting {
             && cx.replica.is_member()
             && cx.replica.raft().leader().is_some()
         {
-            return Err(busy(
-                cx,
-                &format!("node {node} is still a member of this region, as far as it knows"),
-            ));
+            let why = format!("node {node} is still a member of this region, as far as it knows");
+            return Err(busy(cx, &why));
         }
         let disk = cx.replica.env().disk.clone();
         let dir = cx.replica.config().dir.clone();
@@ -155,5 +148,3 @@ impl Hosting {
         Ok(())
     }
 }
-
-impl Feature for Hosting {}

@@ -18,7 +18,6 @@ use crate::replica::apply::Applied;
 use crate::replica::disk::note;
 use crate::replica::lifecycle::Removal;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
 use beachdb_proto::Notice;
 use beachdb_raft::Raft;
@@ -80,11 +79,9 @@ impl Removals {
         }
 
         let Some(applied) = cx.replica.rows().members() else { return };
-        if !self.former.follow(cx.replica.id(), applied) {
-            return;
+        if self.former.follow(cx.replica.id(), applied) {
+            note::write_later(&cx.replica, self.former.to_file());
         }
-
-        note::write_later(&cx.replica, self.former.to_file());
     }
 
     /// The notice for a replica of this cluster, unless it may be a member.
@@ -92,7 +89,8 @@ impl Removals {
         // The notice needs the newest membership of this term to be committed.
         let (applied, term) = replica.machine().applied();
         let members = replica.raft().membership();
-        let is_settled = term == replica.raft().term() && applied >= replica.membership_index();
+        let is_settled =
+            term == replica.raft().term() && applied >= replica.raft().membership_index();
         let has_say = replica.is_member() && replica.state() != NodeState::Conflict;
         if !is_settled || !has_say || members.replica(to).is_some() {
             return None;
@@ -162,6 +160,14 @@ impl Removals {
         }
         self.received.values().map(|(_, applied)| *applied).min()
     }
+
+    pub fn applied(&mut self, cx: &mut Context, entry: &Applied) {
+        let Outcome::Changed { index, .. } = entry.outcome else { return };
+        self.follow_members(cx);
+        if index == cx.replica.raft().membership_index() {
+            self.review(cx);
+        }
+    }
 }
 
 /// The linked nodes that have data of this cluster, and are not members.
@@ -182,7 +188,7 @@ fn is_current(replica: &Replica, notice: &Notice) -> bool {
     // If this log lacks that entry, only the present leader is certain to have it. A leader of a
     // later term has all committed entries.
     let own_term = replica.raft().term();
-    let is_newer = notice.applied >= replica.membership_index();
+    let is_newer = notice.applied >= replica.raft().membership_index();
     let is_from_leader = notice.is_from_leader && notice.term >= own_term;
     is_newer && (replica.is_member() || is_from_leader) || is_from_leader && notice.term > own_term
 }
@@ -190,7 +196,7 @@ fn is_current(replica: &Replica, notice: &Notice) -> bool {
 /// Whether a notice shows the committed removal of this incarnation.
 fn proves_removal(replica: &Replica, notice: &Notice) -> bool {
     // An old disk image may remember a removal after which this replica was added again.
-    notice.removed_at.is_some_and(|removed_at| replica.membership_index() <= removed_at)
+    notice.removed_at.is_some_and(|removed_at| replica.raft().membership_index() <= removed_at)
 }
 
 /// Whether `reports` holds for most of the other voters. A single voter is never enough, even in a
@@ -201,6 +207,14 @@ pub(crate) fn are_most_other_voters(raft: &Raft, reports: impl Fn(ReplicaId) -> 
     count >= 2 && 2 * count > others().count()
 }
 
+/// Notices that another incarnation has replaced this node.
+pub(super) fn check_replacement(cx: &mut Context) {
+    if is_replaced(cx) {
+        let removal = Removal { at: cx.replica.raft().membership_index(), members: None };
+        cx.replica.lifecycle_mut().removed(removal);
+    }
+}
+
 /// Whether most of the other voters have another incarnation under this node's number.
 ///
 /// A majority of the voters has this node's committed membership, so one of these voters has a
@@ -209,7 +223,7 @@ fn is_replaced(cx: &Context) -> bool {
     let (me, raft) = (cx.replica.id(), cx.replica.raft());
     if raft.leader().is_some()
         || !cx.replica.is_member()
-        || cx.replica.membership_index() > raft.commit()
+        || cx.replica.raft().membership_index() > raft.commit()
     {
         return false;
     }
@@ -222,21 +236,4 @@ fn is_replaced(cx: &Context) -> bool {
         let facts = cx.replica.peers().linked().get(&voter.node);
         facts.is_some_and(|it| it.replica == voter && ![0, me.incarnation].contains(&it.known))
     })
-}
-
-impl Feature for Removals {
-    fn tick(&mut self, cx: &mut Context) {
-        if is_replaced(cx) {
-            let removal = Removal { at: cx.replica.membership_index(), members: None };
-            cx.replica.lifecycle_mut().removed(removal);
-        }
-    }
-
-    fn applied(&mut self, cx: &mut Context, entry: &Applied) {
-        let Outcome::Changed { index, .. } = entry.outcome else { return };
-        self.follow_members(cx);
-        if index == cx.replica.membership_index() {
-            self.review(cx);
-        }
-    }
 }

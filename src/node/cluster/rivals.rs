@@ -44,8 +44,6 @@ impl Rivals {
     }
 }
 
-impl crate::requests::feature::Feature for Rivals {}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -30,7 +30,6 @@ use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;
 use crate::requests::Requests;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::reads::snapshot::Snapshot;
 use crate::requests::table::Slot;
 use crate::requests::table::Ticket;
@@ -44,7 +43,7 @@ use beachdb_base::{
     Term,
 };
 use beachdb_env::Lane;
-use beachdb_proto::{ErrorCode, Opcode, Response, text};
+use beachdb_proto::{Opcode, Response, text};
 use beachdb_proto::{Refusal, Reply};
 use beachdb_raft as raft;
 use beachdb_raft::LogView;
@@ -121,8 +120,7 @@ async fn search_txn_keys(ticket: &Slot, start: &[u8], snapshot: Snapshot) -> Res
             Ok(Lookup::Disk(read)) => tasks::job(Lane::Read, read).await,
             Err(fault) => Err(fault),
         };
-        let slice =
-            slice.map_err(|fault| ticket.refusal(ErrorCode::ReadError, fault.to_string()))?;
+        let slice = slice.map_err(|fault| ticket.read_error(fault))?;
 
         match (slice.has_txn_keys, &slice.entries[..], slice.resume) {
             // A slice does not record which of its keys it is, so half of it is read again.
@@ -204,12 +202,11 @@ impl Splits {
         }
 
         // Release the hold first, because `check_members` would mistake it for a leader change.
-        requests.writes.pause_for_split(false);
+        requests.writes.is_paused_for_split = false;
         match self.step_split(cx, requests, maintenance) {
             Ok(None) => {
-                let is_applying =
+                requests.writes.is_paused_for_split =
                     matches!(self.request, Some(SplitRequest { stage: Stage::Applying(_), .. }));
-                requests.writes.pause_for_split(is_applying);
             }
             Ok(Some(change)) => {
                 let Some(ticket) = self.take_split(cx) else { return };
@@ -254,14 +251,8 @@ impl Splits {
             (Stage::Flushing(_), None) => {
                 let (kept, all) = cx.replica.machine().pin_tables().bytes_before(&split.key);
                 let index = cx.replica.machine().applied().0;
-                self.end_split(
-                    cx,
-                    Response::Written {
-                        index,
-                        first_seq: SequenceNumber(kept),
-                        last_seq: SequenceNumber(all),
-                    },
-                );
+                let (first_seq, last_seq) = (SequenceNumber(kept), SequenceNumber(all));
+                self.end_split(cx, Response::Written { index, first_seq, last_seq });
             }
             (Stage::Flushing(_), Some(_)) => {
                 split.stage = Stage::Applying(cx.replica.log().last().0);
@@ -294,8 +285,6 @@ impl Splits {
         Some(self.request.take()?.ticket)
     }
 }
-
-impl Feature for Splits {}
 
 /// Every member must be able to create its replica of the child soon.
 fn check_members(

@@ -6,7 +6,6 @@
 use crate::IdentityError;
 use crate::identity::{IdentityFile, NAME};
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::tasks::{self, with};
 use beachdb_base::Nanos;
 use beachdb_env::{Disk, Lane};
@@ -54,7 +53,7 @@ impl StateRecord {
 }
 
 fn write(disk: &dyn Disk, dir: &Path, file: &IdentityFile) -> Result<(), IdentityError> {
-    // A node may run without a directory, and an earlier job may have dropped the replica.
+    // The directory may be lost, and an earlier job may have dropped the replica.
     let path = dir.join(NAME);
     if !disk.exists(&path)? {
         return Ok(());
@@ -65,5 +64,3 @@ fn write(disk: &dyn Disk, dir: &Path, file: &IdentityFile) -> Result<(), Identit
     }
     file.write(disk, dir)
 }
-
-impl Feature for StateRecord {}

@@ -26,7 +26,7 @@ enum Relation {
     /// It was restored or recovered from the same data.
     Descendant,
     Unrelated,
-    /// An older version does not name its data.
+    /// The question names no data.
     Unknown,
 }
 

@@ -5,10 +5,7 @@
 //! the tokens are mixed, and the names decide instead.
 
 use crate::replica::Replica;
-use crate::replica::apply::Applied;
 use crate::replica::disk::note::{self, Note};
-use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use beachdb_base::NodeId;
 use beachdb_base::limits::MAX_MEMBERS;
 use serde::{Deserialize, Serialize};
@@ -37,7 +34,7 @@ impl MixedTokens {
     }
 
     /// This node has accepted a peer, and both have a token.
-    pub fn compared(&mut self, replica: &mut Replica, node: NodeId, differs: bool) {
+    pub fn compared(&mut self, replica: &Replica, node: NodeId, differs: bool) {
         // A joining node does not know its members yet, so non-members are dropped only when the
         // list is full.
         if self.nodes.len() > MAX_MEMBERS {
@@ -48,16 +45,11 @@ impl MixedTokens {
         self.record(replica);
     }
 
-    fn record(&mut self, replica: &mut Replica) {
+    /// Writes the file if it is outdated, and the node has a cluster.
+    pub fn record(&mut self, replica: &Replica) {
         if self.is_unrecorded && !replica.is_blank() && !replica.is_stopping() {
             note::write_later(replica, self.clone());
             self.is_unrecorded = false;
         }
-    }
-}
-
-impl Feature for MixedTokens {
-    fn applied(&mut self, cx: &mut Context, _entry: &Applied) {
-        self.record(&mut cx.replica);
     }
 }

@@ -11,7 +11,6 @@ use super::commands::{busy, check_leader};
 use crate::replica::Phase;
 use crate::requests::Requests;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::leadership::next_successor;
 use crate::requests::table::State;
 use crate::requests::table::Ticket;
@@ -19,7 +18,7 @@ use crate::requests::writes::propose_refused;
 use beachdb_base::{NodeId, Term};
 use beachdb_proto::Refusal;
 use beachdb_proto::Reply;
-use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode};
+use beachdb_proto::{self as proto, ErrorCode, Opcode};
 use beachdb_raft::{self as raft};
 use std::rc::Rc;
 
@@ -102,16 +101,10 @@ impl Transfers {
         let response = if let Some((other, to)) = other.zip(*to).filter(|(o, to)| o.node != *to) {
             // The request to the chosen successor may still arrive.
             let node = other.node;
-            Refusal::from(ErrorReply {
-                leader: cx.replica.client_address(node).unwrap_or("").to_owned(),
-                ..ErrorReply::new(
-                    ErrorCode::NotLeader,
-                    proto::Effect::Unknown,
-                    format!(
-                        "node {node} became the leader instead of node {to}: ask node {node} to transfer leadership"
-                    ),
-                )
-            }).into()
+            let message = format!(
+                "node {node} became the leader instead of node {to}: ask node {node} to transfer leadership"
+            );
+            cx.not_leader(proto::Effect::Unknown, message).into()
         } else if other.is_some() {
             self.chosen_term = cx.replica.raft().term();
             Reply::Done(commands::done(cx))
@@ -129,5 +122,3 @@ impl Transfers {
         cx.finish(&ticket, response);
     }
 }
-
-impl Feature for Transfers {}

@@ -137,7 +137,7 @@ fn snapshot_waits_for_a_slow_follower_but_not_for_a_dead_one() {
     for dies in [false, true] {
         let (mut cluster, leader) = Cluster::with_leader(3, tiny);
         let follower = cluster.another(leader);
-        let counters = |it: &Cluster| it.node(leader).cx.replica.sender.counters();
+        let counters = |it: &Cluster| it.node(leader).cx.replica.sender.counters;
         crash_and_outgrow(&mut cluster, leader, follower);
 
         // The follower accepts a snapshot only after it has checked its space, in the same lane.

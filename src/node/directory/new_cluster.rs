@@ -1,18 +1,13 @@
 //! The members and the entries with which a cluster of one begins.
 
+pub(super) use crate::cluster::formation::voter;
 use crate::replica::disk::first_entries::payload;
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
 use beachdb_base::region::KeysChange;
-use beachdb_base::{LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, Term};
+use beachdb_base::{LogIndex, Member, Membership, NodeId, ReplicaId, Term};
 use bytes::Bytes;
-
-/// A voter at these addresses, which are not checked yet.
-pub(super) fn voter(replica: ReplicaId, peer: &str, client: &str) -> Member {
-    let (peer_address, client_address) = (peer.to_owned(), client.to_owned());
-    Member { replica, role: MemberRole::Voter, peer_address, client_address }
-}
 
 /// The cluster of this member alone.
 pub(super) fn only(member: &Member) -> Membership {

@@ -33,7 +33,7 @@ use crate::cluster::{formation, readiness};
 use crate::events::Node;
 use crate::identity;
 use crate::identity::{IdentityFile, LOG_DIR, Origin};
-use crate::replica::Parts;
+use crate::replica::Replica;
 use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries};
 use crate::{Bootstrap, Identity, IdentityError, NodeConfig, Replicated, RowError};
 use beachdb_base::shell::shell_path;
@@ -51,57 +51,32 @@ use std::path::{Path, PathBuf};
 /// Why a node cannot start. Nothing was changed, except that an empty directory may have been given
 /// its identity.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum OpenError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// Another process has the directory open.
     #[error("{}: another process holds this lock: a beachd is running on this directory; stop it, or choose another --data-dir", path.display())]
-    Locked {
-        /// The lock file.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// It is not this node's directory.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The engine's files.
     #[error("engine: {0}")]
     Engine(#[from] EngineError),
-    /// A row under the reserved prefix cannot be understood.
     #[error("engine: {0}")]
     Row(#[from] RowError),
-    /// The log's files.
     #[error("raft log: {0}")]
     Log(#[from] RaftLogError),
-    /// The initial members of a new directory are not valid.
     #[error("{}: {problem}", dir.display())]
-    Bootstrap {
-        /// The data directory.
-        dir: PathBuf,
-        /// What is wrong with them.
-        problem: String,
-    },
+    Bootstrap { dir: PathBuf, problem: String },
     /// Durable data has changed, and may be committed. Nothing was cut off or changed.
     #[error(
         "{part}: {fault}. The damaged data may be committed, so this node does not start without it. {}",
         way_out(dir)
     )]
-    Damaged {
-        /// The data directory.
-        dir: PathBuf,
-        /// `engine` or `raft log`.
-        part: &'static str,
-        /// File, offset, expected, and found.
-        fault: Box<dyn std::error::Error + Send + Sync>,
-    },
-    /// The engine and the log come from different nodes or moments.
+    Damaged { dir: PathBuf, part: &'static str, fault: Box<dyn std::error::Error + Send + Sync> },
     #[error("{}: {fault}. {}", dir.display(), way_out(dir))]
-    Unfit {
-        /// The data directory.
-        dir: PathBuf,
-        /// How they differ.
-        fault: UnfitError,
-    },
+    Unfit { dir: PathBuf, fault: UnfitError },
     /// The log is to restart after an installed snapshot. But the snapshot may be in the page cache
     /// only, and the disk is too full to write it once more: a power loss would leave neither.
     /// Nothing was changed.
@@ -109,61 +84,32 @@ pub enum OpenError {
         "{}: a snapshot was installed shortly before the last stop. It must be durable before the log that it replaces is \
          discarded, and that failed: {reason}; free some space on this disk and start again", dir.display()
     )]
-    SnapshotNotDurable {
-        /// The data directory.
-        dir: PathBuf,
-        /// Why not.
-        reason: String,
-    },
+    SnapshotNotDurable { dir: PathBuf, reason: String },
 }
 
 /// How an engine and a log fail to fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum UnfitError {
-    /// The log ends too early.
     #[error(
         "engine/ has applied entry {applied}, but raft/ ends at entry {last}: log segments are missing"
     )]
-    LogBehind {
-        /// The last entry that the engine has applied.
-        applied: LogIndex,
-        /// The last entry of the log.
-        last: LogIndex,
-    },
-    /// The log begins too late.
+    LogBehind { applied: LogIndex, last: LogIndex },
     #[error(
         "engine/ has applied up to entry {applied}, but raft/ begins at entry {first}: \
          the entries in between are missing from both"
     )]
-    Gap {
-        /// The last entry that the engine has applied.
-        applied: LogIndex,
-        /// The first entry of the log.
-        first: LogIndex,
-    },
-    /// They disagree about an entry.
+    Gap { applied: LogIndex, first: LogIndex },
     #[error(
         "engine/ has applied entry {applied} of term {expected}, but in raft/ this entry has term {found}"
     )]
-    OtherHistory {
-        /// The entry.
-        applied: LogIndex,
-        /// Its term by the engine.
-        expected: Term,
-        /// Its term in the log.
-        found: Term,
-    },
-    /// There was a log, and it is gone.
+    OtherHistory { applied: LogIndex, expected: Term, found: Term },
     #[error(
         "raft/ is empty: the votes and acknowledged entries of this node are lost, so it could vote twice in one term"
     )]
     NoLog,
-    /// The log has entries and no members.
     #[error("raft/ ends at entry {last} but has no list of the members")]
-    NoMembers {
-        /// The last entry of the log.
-        last: LogIndex,
-    },
+    NoMembers { last: LogIndex },
 }
 
 /// The advice for data that is damaged or missing. A member that is restored from a backup could
@@ -440,19 +386,9 @@ impl Node {
         if recovery.memberships.last().is_some_and(|(_, members)| members.is_empty()) {
             lines.push("members: none yet; this node waits to become a member of a cluster".into());
         }
-        let parts = Parts {
-            identity,
-            log,
-            hard_state: recovery.hard_state,
-            memberships: recovery.memberships,
-            users_changed: recovery.users_changed,
-            cluster: recovery.cluster,
-            machine: Machine::new(engine),
-            replicated,
-            lock: Some(lock),
-            recovery: lines,
-        };
-        let mut node = Self::from_parts(config, env, parts);
+        let machine = Machine::new(engine);
+        let replica = Replica::new(config, env, identity, (log, recovery), machine, replicated);
+        let mut node = Self::new(replica, lock, lines);
         node.resume_lifecycle(origin, left)?;
         if !is_restored {
             formation::compare_list(&node.cx.replica);

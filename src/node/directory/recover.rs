@@ -77,87 +77,41 @@ const UNKNOWN: u64 = 0;
 /// Why a node cannot become a new cluster. Nothing was changed, or [`Recovery`] can be run again to
 /// continue.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum RecoverError {
     /// The directory cannot be read or written.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// Another process has the directory open.
     #[error("{}: another process holds this lock: stop the beachd that runs on this directory first", path.display())]
-    Locked {
-        /// The lock file.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// The identity cannot be read, or something else is under way.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The directory lacks data that a new cluster needs.
     #[error("{}: {problem}; nothing was changed", dir.display())]
-    NoData {
-        /// The directory.
-        dir: PathBuf,
-        /// What is missing.
-        problem: String,
-    },
-    /// IDENTITY cannot be read, and no flags replace it.
+    NoData { dir: PathBuf, problem: String },
     #[error(
         "{problem}. To make a cluster from this copy anyway, name its owner with --node-id N and --new-cluster-id NAME"
     )]
-    Unknown {
-        /// What is wrong with the file.
-        problem: String,
-    },
-    /// The engine or the log cannot be read, or they come from different nodes or moments.
+    Unknown { problem: String },
     #[error(
         "{}: {part}: {fault}. Nothing was changed: a cluster cannot start from this copy. Choose another member whose copy \
          is undamaged, or restore this directory from a backup",
         dir.display()
     )]
-    Unreadable {
-        /// The directory.
-        dir: PathBuf,
-        /// `engine`, `raft log`, `engine and raft log`, or `MOVED`.
-        part: &'static str,
-        /// What is wrong with it.
-        fault: Box<dyn std::error::Error + Send + Sync>,
-    },
-    /// The new incarnation must differ from the old one.
+    Unreadable { dir: PathBuf, part: &'static str, fault: Box<dyn std::error::Error + Send + Sync> },
     #[error("{}: the new incarnation equals the old one, {incarnation:016x}; run the command again", dir.display())]
-    SameIncarnation {
-        /// The directory.
-        dir: PathBuf,
-        /// The incarnation.
-        incarnation: u64,
-    },
+    SameIncarnation { dir: PathBuf, incarnation: u64 },
     /// An address that a membership cannot contain.
     #[error(transparent)]
     Address(#[from] MembershipError),
-    /// An interrupted run gave the new cluster another name.
     #[error(
         "the interrupted run named the new cluster {begun}, not {wanted}; omit --new-cluster-id"
     )]
-    OtherName {
-        /// The name that it has.
-        begun: String,
-        /// The one that is wanted now.
-        wanted: String,
-    },
-    /// Index or term are at the end of what a log can hold.
+    OtherName { begun: String, wanted: String },
     #[error("{}: the log ends at entry {} of term {}, and no higher entry or term is possible", dir.display(), last.0, last.1)]
-    Exhausted {
-        /// The directory.
-        dir: PathBuf,
-        /// The last entry, with the highest term seen.
-        last: (LogIndex, Term),
-    },
-    /// The engine could not be opened to make an installed snapshot durable.
+    Exhausted { dir: PathBuf, last: (LogIndex, Term) },
     #[error("{}: engine: {reason}; fix this, then run the command again", dir.display())]
-    Engine {
-        /// The directory.
-        dir: PathBuf,
-        /// Why not.
-        reason: String,
-    },
-    /// The log could not be written.
+    Engine { dir: PathBuf, reason: String },
     #[error("raft log: {0}; fix this, then run the command again")]
     Log(#[from] RaftLogError),
 }

@@ -43,55 +43,32 @@ use std::path::{Path, PathBuf};
 /// Why a node cannot rejoin. Nothing was changed, or [`rejoin`] can be run again and continues
 /// where it stopped.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum RejoinError {
     /// The directory cannot be read or written.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// Another process has the directory open.
     #[error("{}: another process holds this lock: stop the beachd that runs on this directory first", path.display())]
-    Locked {
-        /// The lock file.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// It is another node's directory, or a newer beachd's.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// IDENTITY cannot be read, and no flags replace it.
     #[error(
         "{problem}. To rejoin, name the owner of this data with --cluster-id NAME and --node-id N, as in the settings of this node"
     )]
-    Unknown {
-        /// What is wrong with the file.
-        problem: String,
-    },
-    /// There is nothing to give up.
+    Unknown { problem: String },
     #[error(
         "{}: this directory has no data of a node; check --data-dir. To add a new node, start beachd with --join and an empty \
          directory", dir.display()
     )]
-    NoData {
-        /// The directory.
-        dir: PathBuf,
-    },
-    /// A part of the data is a mount of its own.
+    NoData { dir: PathBuf },
     #[error(
         "{}: this directory is on a different file system from {}; move all files there with mv, then run the command again",
         from.display(), to.display()
     )]
-    Apart {
-        /// Where they are.
-        from: PathBuf,
-        /// Where they go.
-        to: PathBuf,
-    },
-    /// The new incarnation must differ from the old one.
+    Apart { from: PathBuf, to: PathBuf },
     #[error("{}: the new incarnation equals the old one, {incarnation:016x}; run the command again", dir.display())]
-    SameIncarnation {
-        /// The directory.
-        dir: PathBuf,
-        /// The incarnation.
-        incarnation: u64,
-    },
+    SameIncarnation { dir: PathBuf, incarnation: u64 },
 }
 
 /// The operator's description of the node. It is checked against IDENTITY, and is required if that

@@ -16,6 +16,7 @@ pub(super) const DB_LOG_DIR: &str = "wal";
 
 /// Why a checkpoint was not restored.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum RestoreError {
     /// A file or directory cannot be read or written.
     #[error(transparent)]
@@ -25,29 +26,16 @@ pub enum RestoreError {
     Checkpoint(#[from] CheckpointError),
     /// Blocks of it are damaged. Nothing was changed.
     #[error("{}: {} files are damaged: {}. Nothing was changed; use another checkpoint", dir.display(), report.damaged, report.faults.join("; "))]
-    Damaged {
-        /// The checkpoint.
-        dir: PathBuf,
-        /// What was found.
-        report: Box<ScrubReport>,
-    },
-    /// The checkpoint is from an embedded database.
+    Damaged { dir: PathBuf, report: Box<ScrubReport> },
     #[error(
         "{}: this is a checkpoint of an embedded database, not of a node; open it with beachdb_engine::Db", dir.display()
     )]
-    Embedded {
-        /// The checkpoint.
-        dir: PathBuf,
-    },
-    /// The checkpoint was opened as an embedded database, and changed.
+    Embedded { dir: PathBuf },
     #[error(
         "{}: this checkpoint was opened as an embedded database and changed, and a node cannot read the log of these changes. Use \
          another checkpoint, or move {} away to restore without them", dir.display(), dir.join(DB_LOG_DIR).display()
     )]
-    Written {
-        /// The checkpoint.
-        dir: PathBuf,
-    },
+    Written { dir: PathBuf },
     /// That log cannot be read.
     #[error(transparent)]
     DbLog(#[from] WalError),
@@ -58,48 +46,26 @@ pub enum RestoreError {
          copy it here again first"
     )]
     NotSynced(IoError),
-    /// There is something in the target.
     #[error(
         "{}: the directory is not empty ({entry}), and a restore overwrites nothing; choose another --data-dir, or start \
          beachd without `restore` to use the existing data", dir.display()
     )]
-    NotEmpty {
-        /// The target.
-        dir: PathBuf,
-        /// Something that is in it.
-        entry: String,
-    },
-    /// Another process works in the target.
+    NotEmpty { dir: PathBuf, entry: String },
     #[error("{}: another process holds this lock: stop the beachd that runs on this directory first", path.display())]
-    Locked {
-        /// The lock file.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// The new name or number is not valid.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The new name equals that of the checkpoint's cluster.
     #[error(
         "--cluster-id {name}: the checkpoint is from a cluster with this name; the new cluster needs a name of its own, so that \
          the two are not confused"
     )]
-    SameName {
-        /// The name.
-        name: String,
-    },
+    SameName { name: String },
     /// An address that a membership cannot contain.
     #[error(transparent)]
     Address(#[from] MembershipError),
-    /// Index or term are at the end of what a log can hold.
     #[error("{}: the checkpoint ends at entry {index} of term {term}, and no higher entry or term is possible", dir.display())]
-    Exhausted {
-        /// The checkpoint.
-        dir: PathBuf,
-        /// Its last entry.
-        index: u64,
-        /// Its term.
-        term: u64,
-    },
+    Exhausted { dir: PathBuf, index: u64, term: u64 },
     /// The new log could not be written. The next run starts over.
     #[error("raft log: {0}; fix this, then run the command again")]
     Log(#[from] RaftLogError),

@@ -25,24 +25,17 @@ pub enum DirKind {
 
 /// Why a directory cannot be checked.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum VerifyError {
     /// It cannot be read.
     #[error(transparent)]
     Io(#[from] IoError),
-    /// A running process uses it.
     #[error(
         "{}: a running process uses this directory; check it with beachctl verify, or stop the process first", path.display()
     )]
-    Locked {
-        /// The lock file.
-        path: PathBuf,
-    },
-    /// There is nothing to check.
+    Locked { path: PathBuf },
     #[error("{}: neither a data directory nor a checkpoint, because it has no engine directory", dir.display())]
-    NoData {
-        /// The directory.
-        dir: PathBuf,
-    },
+    NoData { dir: PathBuf },
 }
 
 /// Checks the identity or description, the manifest, every block of every sstable, and every record

@@ -49,7 +49,7 @@ impl Node {
             Operation::Ping => Response::Pong.into(),
             Operation::Auth(auth) => access::log_in(cx, conn, &auth)?.into(),
             Operation::Hello(hello) => {
-                requests.writes.forwarding_mut().redirect(conn, hello.redirect);
+                requests.writes.forwarding.redirect(conn, hello.redirect);
                 hello::reply(&cx.replica, cx.now, &hello)?.into()
             }
             Operation::Regions => regions::reply(cx, conn).into(),

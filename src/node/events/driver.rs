@@ -82,7 +82,7 @@ impl Node {
 
     /// Reports that the node has accepted a peer, and whether its token differs.
     pub fn compared_tokens(&mut self, node: NodeId, differs: bool) {
-        self.cluster.mixed_tokens.compared(&mut self.cx.replica, node, differs);
+        self.cluster.mixed_tokens.compared(&self.cx.replica, node, differs);
     }
 
     /// What this node adds to its HELLO for the member `to`.
@@ -542,7 +542,7 @@ impl Node {
     /// The figures of the engine. Its pressure includes that of the followers.
     #[must_use]
     pub fn engine_stats(&self) -> EngineStats {
-        let write_pressure = self.requests.writes.throttle().pressure(&self.cx.replica).value();
+        let write_pressure = self.requests.writes.throttle.pressure(&self.cx.replica).value();
         EngineStats { write_pressure, ..self.cx.replica.machine().stats() }
     }
 

@@ -1,9 +1,9 @@
 //! [`Node`]: routes each command and event to its owner, and its consequences to the others.
 
 use crate::Action;
+use crate::CertificateExpiry;
 use crate::cluster::health::Health;
 use crate::cluster::{Cluster, claims, inquiry, listed};
-use crate::replica::Parts;
 use crate::replica::Stored;
 use crate::replica::jobs::Done;
 use crate::replica::{Phase, Replica};
@@ -13,9 +13,8 @@ use crate::requests::context::Context;
 use crate::requests::reads::disk;
 use crate::requests::tasks::{self, TaskJob};
 use crate::types::{Event, FatalError};
-use crate::{CertificateExpiry, NodeConfig};
 use beachdb_base::{ClusterUid, Nanos};
-use beachdb_env::{Completion, Env, LockGuard};
+use beachdb_env::{Completion, LockGuard};
 use beachdb_proto::documents::Settings;
 use beachdb_raft as raft;
 use beachdb_raft::Entry;
@@ -48,18 +47,13 @@ pub struct Node {
     /// This is the last field, so that it is dropped after every handle on the jobs. The last
     /// handle waits for the helper threads. No other process may open the directory while they may
     /// change files.
-    _lock: Option<Box<dyn LockGuard>>,
+    _lock: Box<dyn LockGuard>,
 }
 
 impl Node {
-    /// A follower, which campaigns at its first step if it is the only voter. It replays its log as
-    /// far as it knows what is committed.
-    pub(crate) fn from_parts(config: NodeConfig, env: Env, mut parts: Parts) -> Self {
-        let lock = parts.lock.take();
-        let recovery = std::mem::take(&mut parts.recovery);
-        if config.compresses_dense_tables {
-            parts.machine.compress_dense_tables();
-        }
+    /// `recovery` describes what the open has found.
+    pub(crate) fn new(replica: Replica, lock: Box<dyn LockGuard>, recovery: Vec<String>) -> Self {
+        let config = replica.config();
         let mut health = Health::default();
         if config.watches_health {
             health.turn_on(config.moves_leader);
@@ -70,7 +64,7 @@ impl Node {
             cluster.formation.listen_for(ns);
         }
         Self {
-            cx: Context::new(Replica::new(config, env, lock.is_some(), parts)),
+            cx: Context::new(replica),
             requests: Requests::default(),
             cluster,
             health,
@@ -244,7 +238,7 @@ impl Node {
 
         // 1. All entries of the turn are proposed before the log's job starts, so that they share
         //    one sync.
-        requests.propose_turn(cx);
+        requests.propose_turn(cx, false);
         requests.submit_log_group(cx);
         cx.end_turn();
         cx.admission.overload.record(cx.now, cx.replica.trace_mut());
@@ -269,7 +263,7 @@ impl Node {
     fn expire(&mut self) {
         let Self { cx, requests, cluster, .. } = self;
         if cx.table.next_expiry() <= cx.now && requests.expire(cx) {
-            cluster.drop_cancelled(cx);
+            cluster.drop_cancelled();
         }
     }
 
@@ -357,7 +351,7 @@ impl Node {
                 leaders_commit = Some((append.commit, shows_end));
             }
             Body::AppendReply(reply) => {
-                requests.writes.throttle_mut().follower_reported(cx, from, term, reply.pressure);
+                requests.writes.throttle.follower_reported(cx, from, term, reply.pressure);
             }
             _ => {}
         }
@@ -379,7 +373,7 @@ impl Node {
         cx.routers.remove(&conn);
         cx.admission.counters.abandoned += cx.table.abandon(conn) as u64;
         requests.connection_closed(cx, conn);
-        cluster.connection_closed(cx, conn);
+        cluster.backups.connection_closed(conn);
     }
 
     /// The server is to stop.
@@ -390,7 +384,7 @@ impl Node {
         }
         // The writes of this turn are already admitted. Raft replicates them before it transfers
         // leadership, unless they are held.
-        requests.propose_last_turn(cx);
+        requests.propose_turn(cx, true);
         cx.replica.set_phase(Phase::Draining);
         cluster.members.cancel_introduction(cx);
     }

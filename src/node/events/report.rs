@@ -105,7 +105,7 @@ pub(super) fn status(node: &Node, now: Nanos) -> Status {
         members: member_status(replica, &raft),
         transfer_target: raft.transfer.map(|to| to.node.0),
         snapshots: snapshots(replica, now),
-        peers: replica.io.counters(),
+        peers: replica.io.outbox.counters,
         links: cx.links.clone(),
         commit: Some(raft.commit.0),
         applied: Some(machine.applied().0.0),
@@ -240,8 +240,8 @@ fn snapshots(replica: &Replica, now: Nanos) -> Snapshots {
         receiving: receiver.progress(now),
         installing: receiver.is_installing(),
         refused_reason: receiver.refusal().map(str::to_owned),
-        sent: sender.counters(),
-        received: receiver.counters(),
+        sent: sender.counters,
+        received: receiver.counters,
     }
 }
 

@@ -32,7 +32,7 @@ struct Progress {
     at: Nanos,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Archivers {
     by_archive: BTreeMap<u64, Progress>,
     /// The time of the first tick.
@@ -48,13 +48,7 @@ pub(crate) struct Archivers {
 impl Archivers {
     pub fn new(core: &Core) -> Self {
         let has_log = core.log.last().0 > LogIndex::ZERO;
-        Self {
-            by_archive: BTreeMap::new(),
-            started_at: None,
-            first_at_start: has_log.then(|| core.log.first_index()),
-            commits: VecDeque::new(),
-            complete_at: None,
-        }
+        Self { first_at_start: has_log.then(|| core.log.first_index()), ..Self::default() }
     }
 
     pub fn tick(&mut self, core: &Core, now: Nanos) {

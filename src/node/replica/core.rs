@@ -49,11 +49,8 @@ impl Core {
 
     /// Updates the node's state after the members or the roster may have changed.
     pub fn follow_rows(&mut self) {
-        self.lifecycle.follow_rows(
-            self.identity.replica(),
-            &self.replicated,
-            self.raft.membership(),
-        );
+        let me = self.id();
+        self.lifecycle.follow_rows(me, &self.replicated, self.raft.membership());
     }
 
     /// Whether no other node votes.

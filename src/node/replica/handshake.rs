@@ -151,25 +151,17 @@ impl Call {
 
 /// What the node must learn from a HELLO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Report {
-    /// The sender's cluster has [claimed](crate::Node::claimed) the node as this member.
-    Claimed {
-        /// Its number in that cluster.
-        member: NodeId,
-        /// It has this node's name there.
-        is_named: bool,
-    },
+    /// The sender's cluster has [claimed](crate::Node::claimed) the node as this member. The claim
+    /// `is_named` if the member has this node's name.
+    Claimed { member: NodeId, is_named: bool },
     /// The same by a node that is refused for its old version. No link can confirm this claim.
     ClaimedByOlder(NodeId),
     /// A leader wants to add the node under this other number.
     Offered(NodeId),
-    /// The sender is accepted, and both nodes have a token.
-    Tokens {
-        /// The sender.
-        node: NodeId,
-        /// Whether its token differs.
-        differs: bool,
-    },
+    /// The sender `node` is accepted, both nodes have a token, and that of the sender `differs`.
+    Tokens { node: NodeId, differs: bool },
 }
 
 /// The decision about a HELLO.

@@ -151,8 +151,9 @@ impl fmt::Display for Unhealthy {
 }
 
 /// A [`NodeState`], with the data that only this state has.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum State {
+    #[default]
     Blank,
     /// This state and the next one keep a claim, because the advice for the operator needs it.
     Forming(Option<Claim>),
@@ -179,7 +180,7 @@ enum Wait {
 }
 
 /// The state of a node, and the history that its next transition depends on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Lifecycle {
     state: State,
     origin: Option<Origin>,
@@ -208,16 +209,7 @@ impl Lifecycle {
             Bootstrap::Initial(_) if has_new_log => State::Blank,
             _ => State::Joining(None),
         };
-        Self {
-            state,
-            origin: None,
-            must_join: false,
-            was_member: false,
-            founded_at: None,
-            seed: None,
-            unhealthy: None,
-            has_changed: false,
-        }
+        Self { state, ..Self::default() }
     }
 
     /// Takes the state that the data directory records. `members_at` is the index of the last

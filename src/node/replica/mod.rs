@@ -45,7 +45,7 @@ use beachdb_raft::{
     Start,
 };
 use beachdb_raft::{LogStore, LogView};
-use beachdb_raft_log::RaftLog;
+use beachdb_raft_log::{RaftLog, RaftLogRecovery};
 use beachdb_store::apply::Outcome;
 use beachdb_store::apply::Replicated;
 use beachdb_store::kv::Machine;
@@ -85,31 +85,6 @@ mod sole_voter;
 pub mod step;
 mod time_marks;
 
-/// The parts from which a node is built. [`Node::open`](crate::Node::open) builds one from a data
-/// directory.
-pub(crate) struct Parts {
-    /// The cluster's name, the node's number, and its incarnation.
-    pub identity: Identity,
-    /// The log.
-    pub log: RaftLog,
-    /// Its last persisted hard state.
-    pub hard_state: HardState,
-    /// The memberships from the log's baseline on; see [`beachdb_raft::Start::memberships`].
-    pub memberships: Vec<(LogIndex, Membership)>,
-    /// No log entry after this one changes users.
-    pub users_changed: LogIndex,
-    /// The cluster to which the log belongs.
-    pub cluster: ClusterUid,
-    /// The state machine, which has applied a prefix of the log.
-    pub machine: Machine,
-    /// The machine's rows under the reserved prefix.
-    pub replicated: Replicated,
-    /// The lock of the data directory, where there is one.
-    pub lock: Option<Box<dyn beachdb_env::LockGuard>>,
-    /// What recovery found, for STATUS: one line of text a part.
-    pub recovery: Vec<String>,
-}
-
 /// Trace events kept in memory; the oldest is overwritten.
 const TRACE_EVENTS: usize = 4_096;
 
@@ -141,6 +116,8 @@ pub(crate) enum Stored {
 /// Raft, the log, the state machine, and the parts that keep them alike on every node.
 pub(crate) struct Replica {
     core: Core,
+    /// The allocation for Raft's actions. It is empty between steps.
+    actions: Vec<RaftAction>,
     pub io: RaftIo,
     peers: Peers,
     pub apply: Applier,
@@ -160,9 +137,20 @@ pub(crate) struct Replica {
 
 /// Events.
 impl Replica {
-    /// A follower. If it is the only voter, it campaigns at its first step.
-    pub fn new(config: NodeConfig, env: Env, has_data_dir: bool, parts: Parts) -> Self {
-        let Parts { identity, mut log, memberships, machine, mut replicated, .. } = parts;
+    /// A follower, which campaigns at its first step if it is the only voter. The `machine` has
+    /// applied a prefix of the log, and `replicated` has its rows under the reserved prefix.
+    pub fn new(
+        config: NodeConfig,
+        env: Env,
+        identity: Identity,
+        (mut log, recovery): (RaftLog, RaftLogRecovery),
+        mut machine: Machine,
+        mut replicated: Replicated,
+    ) -> Self {
+        let RaftLogRecovery { hard_state, memberships, cluster, users_changed, .. } = recovery;
+        if config.compresses_dense_tables {
+            machine.compress_dense_tables();
+        }
         let applied = machine.applied().0;
         if let Some(membership) = memberships.iter().rfind(|(index, _)| *index <= applied) {
             replicated.bootstrap(membership.clone());
@@ -171,19 +159,16 @@ impl Replica {
         log.applied_to(applied);
         let committed = log.committed();
         let lifecycle = Lifecycle::new(&config.bootstrap, identity.joining, memberships.is_empty());
-        let start = Start {
-            hard_state: parts.hard_state,
-            applied: applied.max(committed.unwrap_or_default()),
-            memberships,
-        };
+        let last_committed = applied.max(committed.unwrap_or_default());
+        let start = Start { hard_state, applied: last_committed, memberships };
         let raft = Raft::new(&config.raft_config(identity.replica()), start, &log);
         // The log reserves no space before the free space is known.
         log.allow_spares(Some(0));
-        let data_dir = has_data_dir.then(|| DataDir::open(&*env.disk, &config.dir));
+        let data_dir = DataDir::open(&*env.disk, &config.dir);
         let mut core = Core {
             config,
             identity,
-            cluster_uid: parts.cluster,
+            cluster_uid: cluster,
             env,
             phase: Phase::Running,
             lifecycle,
@@ -200,9 +185,10 @@ impl Replica {
             core.lifecycle.follow_log(core.raft.id(), core.raft.membership(), false);
         }
         Self {
+            actions: Vec::new(),
             io: RaftIo::new(core.log.last().0),
             peers: Peers::default(),
-            apply: Applier::new(&mut core, committed, parts.users_changed),
+            apply: Applier::new(&mut core, committed, users_changed),
             new_rules: NewRules::default(),
             session_offset: SessionOffset::default(),
             time_marks: TimeMarks::default(),
@@ -234,19 +220,20 @@ impl Replica {
         self.core.raft.request_address(member, address);
     }
 
-    /// Proposes the entry of the new rules, if one of these batches is about to need it.
+    /// Proposes the entry of the [new rules](new_rules), if one of these batches needs it.
     pub fn begin_rules<'a>(
         &mut self,
         now: Nanos,
         batches: impl Iterator<Item = &'a [u8]>,
-        out: &mut Vec<crate::Action>,
-    ) -> Option<Consequences> {
-        let entry = self.new_rules.due_before(&self.core, &self.peers, batches)?;
+        out: &mut Vec<Action>,
+    ) -> Consequences {
         let mut step = Step::new(now, out);
-        if self.propose_own(&mut step, entry) {
+        if let Some(entry) = self.new_rules.due_before(&self.core, &self.peers, batches)
+            && self.propose_own(&mut step, entry)
+        {
             self.new_rules.appended(&self.core);
         }
-        Some(step.consequences)
+        step.consequences
     }
 
     /// Marks the batches whose small ranges are to get tombstones. A range delete frees space
@@ -268,12 +255,7 @@ impl Replica {
     }
 
     /// Passes an event to Raft, and carries out its actions. The caller starts the log's job.
-    pub fn step_raft(
-        &mut self,
-        now: Nanos,
-        event: Event,
-        out: &mut Vec<crate::Action>,
-    ) -> Consequences {
+    pub fn step_raft(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) -> Consequences {
         let mut step = Step::new(now, out);
         self.run_raft(&mut step, Some(event));
         step.consequences
@@ -290,11 +272,14 @@ impl Replica {
             if self.core.log.last().0 == LogIndex::ZERO {
                 self.core.raft.begin_log_with(self.peers.first_entry(&self.core));
             }
-            let mut actions = self.io.step(&mut self.core, step.now, event);
+            self.io.quorum_path.note_event(&event);
+            let mut actions = std::mem::take(&mut self.actions);
+            self.core.raft.step(step.now, event, &self.core.log, &mut actions);
             for action in actions.drain(..) {
                 self.carry_out(step, action);
             }
-            self.io.recycle(actions);
+            debug_assert!(actions.is_empty());
+            self.actions = actions;
         }
     }
 
@@ -311,7 +296,8 @@ impl Replica {
                 apply.logged(core, &persist);
                 apply.lease_clock.logged(step.now, &persist.entries);
                 let hard_state = persist.hard_state.map(|_| persist.io);
-                io.persist(&mut core.log, persist);
+                io.durable.submitted(&persist);
+                core.log.submit(persist);
                 if let Some(id) = hard_state {
                     self.space.hard_state_submitted(core, id);
                 }
@@ -332,7 +318,7 @@ impl Replica {
             RaftAction::Apply { through } => {
                 apply.committed(through);
                 if core.raft.role() == Role::Leader {
-                    io.committed(step.now, through, core.machine.applied().0);
+                    io.quorum_path.committed(step.now, through, core.machine.applied().0);
                     apply.find_replay_target(core, through);
                 }
             }
@@ -353,7 +339,7 @@ impl Replica {
                 step.consequences.role_changes.push(change);
             }
             RaftAction::Fetch { to, session, lo, hi, max_bytes } => {
-                fetch::begin(core, step, io.durable(), (to, session), (lo, hi), max_bytes);
+                fetch::begin(core, step, &io.durable, (to, session), (lo, hi), max_bytes);
             }
             RaftAction::SnapshotNeeded { to, session } => sender.needed(core, step, to, session),
             RaftAction::SnapshotOver { to } => sender.over(core, step, retention, to),
@@ -394,6 +380,7 @@ impl Replica {
             receiver,
             retention,
             space,
+            actions: _,
             archivers: _,
             io: _,
             peers: _,
@@ -420,7 +407,7 @@ impl Replica {
     }
 
     /// Raft's timers, and the check of the disk.
-    pub fn tick_raft(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
+    pub fn tick_raft(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
         self.apply.split.hasten_first_election(&mut self.core, now);
         let consequences = self.step_raft(now, Event::Tick, out);
         self.kick_log(now);
@@ -429,7 +416,7 @@ impl Replica {
     }
 
     /// The timers of snapshots, and the entries that a leader proposes by itself.
-    pub fn tick_parts(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
+    pub fn tick_parts(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
         let mut step = Step::new(now, out);
         self.sender.tick(&mut self.core, &mut step);
         // Transfers come first, because one that has failed no longer holds the log.
@@ -450,7 +437,7 @@ impl Replica {
 
     /// Proposes the entries that requests make due, and that cannot wait for a tick: lease
     /// renewals, new rules, and history floors. A time mark shares their sync.
-    pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
+    pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
         let mut step = Step::new(now, out);
         if let Some(entry) = self.apply.lease_clock.take_due(&self.core, now, &self.space)
             && self.propose_own(&mut step, entry)
@@ -483,7 +470,7 @@ impl Replica {
     }
 
     /// Begins to remove all present entries of the log from the disk.
-    pub fn purge_log(&mut self, now: Nanos, out: &mut Vec<crate::Action>) {
+    pub fn purge_log(&mut self, now: Nanos, out: &mut Vec<Action>) {
         if self.core.phase != Phase::Running {
             return;
         }
@@ -502,7 +489,7 @@ impl Replica {
         now: Nanos,
         done: Completion,
         stages: &mut StageStats,
-        out: &mut Vec<crate::Action>,
+        out: &mut Vec<Action>,
     ) -> Result<Stored, FatalError> {
         let mut step = Step::new(now, out);
         match self.core.log.job_done(done).map_err(|e| FatalError::new("the log", e))? {
@@ -553,7 +540,7 @@ impl Replica {
                 self.release_log(&mut step);
                 self.apply.flushed();
                 // The flush has made a new snapshot, for which a follower may wait.
-                self.sender.set_wants_flush(false);
+                self.sender.wants_flush = false;
                 self.sender.start_transfers(&mut self.core, &mut step);
             }
             JobOutcome::SnapshotInstalled { index, term, rows } => {
@@ -562,7 +549,7 @@ impl Replica {
                 // 1. The machine has the snapshot durably. Only now may the log lose its entries.
                 //    The next start completes this step if the node crashes before it.
                 if core.log.installed((index, term), membership.clone()) {
-                    self.io.log_reset(index);
+                    self.io.durable.reset(index);
                 }
                 // 2. All state in memory follows the machine, before anything reads it again.
                 let installed = core.replicated.installed(membership.clone(), &rows);
@@ -585,7 +572,7 @@ impl Replica {
         now: Nanos,
         at: (LogIndex, Term),
         membership: (LogIndex, Membership),
-        out: &mut Vec<crate::Action>,
+        out: &mut Vec<Action>,
     ) -> Consequences {
         let mut step = Step::new(now, out);
         self.receiver.installed(&mut self.core, &mut step, at, membership);
@@ -602,7 +589,7 @@ impl Replica {
         now: Nanos,
         id: JobId,
         done: Done,
-        out: &mut Vec<crate::Action>,
+        out: &mut Vec<Action>,
     ) -> Result<(Consequences, Option<Vec<Entry>>), FatalError> {
         let mut step = Step::new(now, out);
         let Self { core, apply, space, sender, receiver, .. } = self;
@@ -626,7 +613,7 @@ impl Replica {
     }
 
     /// Lets the state machine do its own work, and returns the next entries to apply.
-    pub fn next_slice(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Option<Vec<Entry>> {
+    pub fn next_slice(&mut self, now: Nanos, out: &mut Vec<Action>) -> Option<Vec<Entry>> {
         if self.core.phase == Phase::Closing {
             return None;
         }
@@ -638,12 +625,12 @@ impl Replica {
         self.core.machine.write_dense_tables(dense);
         self.core.machine.write_sections(self.core.replicated.timeline().since().is_some());
         let wants_flush =
-            needs_space || self.sender.wants_flush() || self.retention.wants_flush(&self.core);
+            needs_space || self.sender.wants_flush || self.retention.wants_flush(&self.core);
         self.apply.maintain(&mut self.core, now, wants_flush);
         if !self.can_apply() {
             return None;
         }
-        self.apply.next_slice(&mut self.core, self.io.durable().to())
+        self.apply.next_slice(&mut self.core, self.io.durable.to())
     }
 
     /// Applies `entries` as far as possible. Those that were applied are returned even with an
@@ -665,7 +652,7 @@ impl Replica {
     }
 
     /// The replies to a slice are on their way. Raft and the log learn how far the state is.
-    pub fn report_applied(&mut self, now: Nanos, out: &mut Vec<crate::Action>) -> Consequences {
+    pub fn report_applied(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
         self.core.machine.trace(now, &mut self.core.trace);
         let applied = self.core.machine.applied().0;
         self.core.log.applied_to(applied);
@@ -678,7 +665,7 @@ impl Replica {
         &mut self,
         now: Nanos,
         peer: ReplicaId,
-        out: &mut Vec<crate::Action>,
+        out: &mut Vec<Action>,
     ) -> Consequences {
         let mut step = Step::new(now, out);
         self.sender.link_lost(&mut step, peer);
@@ -686,7 +673,7 @@ impl Replica {
     }
 
     /// The node cannot continue.
-    pub fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<crate::Action>) {
+    pub fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
         self.space.fail(&mut self.core, now, fatal, out);
     }
 
@@ -822,7 +809,7 @@ impl Replica {
         now: Nanos,
         cluster: ClusterUid,
         members: Membership,
-        out: &mut Vec<crate::Action>,
+        out: &mut Vec<Action>,
     ) {
         debug_assert!(self.is_blank());
         if members.voter_count() > 1 {
@@ -848,7 +835,7 @@ impl Replica {
 
     /// This node belongs to a cluster from now on. The log stores that durably before any later
     /// record.
-    fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<crate::Action>) {
+    fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<Action>) {
         if self.core.cluster_uid != cluster {
             self.core.cluster_uid = cluster;
             if !beachdb_base::planted!(ClusterNotPersisted) {
@@ -865,7 +852,7 @@ impl Replica {
         &mut self,
         cluster: ClusterUid,
         message: &Message,
-        out: &mut Vec<crate::Action>,
+        out: &mut Vec<Action>,
     ) -> bool {
         if self.core.cluster_uid == cluster || beachdb_base::planted!(HearsOtherClusters) {
             return true;
@@ -888,24 +875,24 @@ impl Replica {
         &mut self,
         cluster: ClusterUid,
         message: &Message,
-        out: &mut Vec<crate::Action>,
+        out: &mut Vec<Action>,
     ) -> bool {
         if message.to != self.id() || message.from == self.id() {
-            self.io.counters_mut().misaddressed += 1;
+            self.io.outbox.counters.misaddressed += 1;
             return false;
         }
         // A blank node must not be added by mistake, and a conflict must not reach learners.
         let is_apart = matches!(self.state(), NodeState::Blank | NodeState::Conflict);
         if is_apart || !self.is_of_this_cluster(cluster, message, out) {
-            self.io.counters_mut().other_cluster += 1;
+            self.io.outbox.counters.other_cluster += 1;
             return false;
         }
-        self.io.counters_mut().received += 1;
+        self.io.outbox.counters.received += 1;
         match &message.body {
             Body::Append(append)
                 if !append.entries.is_empty() && self.must_drop(message.term, append) =>
             {
-                self.io.counters_mut().dropped_no_room += 1;
+                self.io.outbox.counters.dropped_no_room += 1;
                 false
             }
             Body::TransferNow if self.serves_badly() => {
@@ -970,12 +957,6 @@ impl Replica {
 
     pub const fn state(&self) -> NodeState {
         self.core.lifecycle.state()
-    }
-
-    /// The entry that set the newest membership.
-    pub fn membership_index(&self) -> LogIndex {
-        let newest = self.core.raft.membership_at(LogIndex(u64::MAX));
-        newest.map_or(LogIndex::ZERO, |(set_at, _)| *set_at)
     }
 
     /// `None` while the node catches up.
@@ -1096,7 +1077,8 @@ impl Replica {
     /// The entry of the newest membership, if this node is its only voter.
     pub fn alone_since(&self) -> Option<LogIndex> {
         let is_only_voter = self.core.raft.membership().voters().eq([self.id()]);
-        (is_only_voter && !beachdb_base::planted!(OldImageFollows)).then(|| self.membership_index())
+        (is_only_voter && !beachdb_base::planted!(OldImageFollows))
+            .then(|| self.core.raft.membership_index())
     }
 
     /// The entry that has last changed the voters, if this node is the only one.
@@ -1148,13 +1130,9 @@ impl Replica {
     /// Reads below this sequence number are refused.
     pub fn oldest_readable_seq(&self) -> SequenceNumber {
         // The present state is readable, even if this replica has dropped the last change.
-        let floor = self
-            .core
-            .replicated
-            .local_floor()
-            .unwrap_or_default()
-            .min(self.core.machine.last_seq());
-        self.core.machine.oldest_readable_seq().max(self.core.replicated.history_from()).max(floor)
+        let Core { machine, replicated, .. } = &self.core;
+        let floor = replicated.local_floor().unwrap_or_default().min(machine.last_seq());
+        machine.oldest_readable_seq().max(replicated.history_from()).max(floor)
     }
 
     /// The reply to a query of the timeline. It also dates the changes after the last mark.

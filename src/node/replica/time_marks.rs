@@ -4,7 +4,7 @@
 //! change, so the last write before a pause gets its exact time.
 //!
 //! In a cluster that an earlier version has created, the first mark begins the
-//! [timeline](super::rows::timeline), as soon as only changes of keys take sequence numbers.
+//! timeline, as soon as only changes of keys take sequence numbers.
 
 use super::core::Core;
 use super::disk::space::Space;

@@ -10,7 +10,6 @@ use crate::NodeState;
 use crate::identity::Claim;
 use crate::replica::Replica;
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
-use crate::requests::admission::BusyReason;
 use crate::requests::context::{Context, retry_elsewhere};
 use crate::requests::reads::ReadWork;
 use beachdb_base::NodeId;
@@ -73,7 +72,7 @@ pub(crate) fn check_read(
 pub(crate) fn refusal(cx: &mut Context, effect: Effect) -> Refusal {
     let message = reason(&cx.replica).expect("the caller has found a barrier");
     if cx.replica.state() == NodeState::Restored {
-        return cx.admission.busy(effect, BusyReason::Prerequisite, NO_LEADER_RETRY_MS, message);
+        return cx.retry_later(effect, NO_LEADER_RETRY_MS, message);
     }
     retry_elsewhere(effect, cx.replica.leader_address(), message)
 }

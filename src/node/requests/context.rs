@@ -29,9 +29,10 @@ use beachdb_base::executor::TaskId;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
-use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode};
 use beachdb_proto::{Refusal, Reply};
 use beachdb_proto::{Response, found_bytes};
+use std::fmt::Display;
 
 /// When a client should retry a request that needs a feature, while a member's features are
 /// unknown.
@@ -236,7 +237,7 @@ impl Context {
             }
             State::Unconfirmed(stage) => stage,
             State::Proposed(index) if index <= self.replica.raft().commit() => Stage::Apply,
-            State::Proposed(index) if index <= self.replica.io.durable().to() => Stage::Replicate,
+            State::Proposed(index) if index <= self.replica.io.durable.to() => Stage::Replicate,
             State::Proposed(_) => Stage::Sync,
             State::Undecided => Stage::Commit,
             State::Applied | State::Started => Stage::Queue,
@@ -255,7 +256,7 @@ impl Context {
             Cause::Deadline => self.refuse_late(ticket).into(),
             Cause::Barrier => barrier::refusal(self, effect).into(),
             Cause::Unhealthy => self.refuse_unhealthy(ticket.opcode).into(),
-            Cause::LostDirectory if effect == proto::Effect::Unknown => {
+            Cause::LostDirectory if effect == Effect::Unknown => {
                 let message = format!(
                     "this node has lost its data directory, and the write may or may not have been \
                      applied: {}",
@@ -285,23 +286,20 @@ impl Context {
 
         let mut effect = ticket.effect();
         let message = match effect {
-            proto::Effect::Unknown => {
+            Effect::Unknown => {
                 self.admission.counters.expired_after_propose += 1;
                 if beachdb_base::planted!(ExpiredSaysNotApplied) {
-                    effect = proto::Effect::NotApplied;
+                    effect = Effect::NotApplied;
                 }
                 "the deadline passed before the write was committed; it may still be applied"
             }
-            proto::Effect::Applied => {
+            Effect::Applied => {
                 "the transaction was applied, but the deadline passed before its result was read"
             }
             _ => {
                 self.admission.counters.expired_in_queue += 1;
-                self.admission.overload.expired(
-                    self.now,
-                    ticket.deadline,
-                    self.replica.trace_mut(),
-                );
+                let trace = self.replica.trace_mut();
+                self.admission.overload.expired(self.now, ticket.deadline, trace);
                 "the deadline passed while the request was queued"
             }
         };
@@ -341,7 +339,7 @@ impl Context {
     }
 
     /// `NOT_LEADER`, with the leader's address if it is known.
-    pub fn not_leader(&self, effect: proto::Effect, message: impl Into<String>) -> Refusal {
+    pub fn not_leader(&self, effect: Effect, message: impl Into<String>) -> Refusal {
         Refusal::from(ErrorReply {
             leader: self.replica.leader_address().to_owned(),
             ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
@@ -359,7 +357,7 @@ impl Context {
                 format!("{} {node}{at}{address}", proto::KNOWN_LEADER)
             }
         };
-        retry_elsewhere(proto::Effect::refused(opcode), address, message)
+        retry_elsewhere(Effect::refused(opcode), address, message)
     }
 
     /// The reply of a node that sends its clients away. It names a member that serves.
@@ -369,11 +367,7 @@ impl Context {
             return self.no_leader(opcode);
         };
         let address = unhealthy.serving.and_then(|node| self.replica.client_address(node));
-        retry_elsewhere(
-            proto::Effect::refused(opcode),
-            address.unwrap_or(""),
-            unhealthy.to_string(),
-        )
+        retry_elsewhere(Effect::refused(opcode), address.unwrap_or(""), unhealthy.to_string())
     }
 
     /// The reply of a node that is about to stop. A write gets the leader's address, if another
@@ -386,12 +380,12 @@ impl Context {
             return redirect;
         }
         let message = "the server is shutting down";
-        Refusal::new(ErrorCode::ShuttingDown, proto::Effect::refused(opcode), message)
+        Refusal::new(ErrorCode::ShuttingDown, Effect::refused(opcode), message)
     }
 
     /// The answer to a request that needs the data directory, while that is in doubt.
     pub fn refuse_in_doubt(&self, opcode: Opcode) -> Refusal {
-        let effect = proto::Effect::refused(opcode);
+        let effect = Effect::refused(opcode);
         let why = self.replica.space.data_dir.doubt();
         let message = format!("this node has lost its data directory: {why}");
         if !opcode.is_write() {
@@ -405,42 +399,35 @@ impl Context {
 
     /// Refuses a request that needs `feature`, unless every member is known to support it.
     pub fn check_feature(&mut self, what: &str, feature: u64) -> Result<(), Refusal> {
-        let not_applied = proto::Effect::NotApplied;
+        let has_other_leader = self.replica.raft().leader().is_some() && !self.replica.leads();
         match self.replica.lacks(feature) {
             None => Ok(()),
             Some(Lack::Feature(old)) => {
                 let message =
                     format!("node {old} runs a version that does not support {what}: upgrade it");
-                Err(Refusal::new(ErrorCode::BadRequest, not_applied, message))
+                Err(Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message))
             }
             // The leader may have heard that member.
-            Some(Lack::Unknown(_))
-                if self
-                    .replica
-                    .raft()
-                    .leader()
-                    .is_some_and(|leader| leader != self.replica.id()) =>
-            {
-                Err(self.no_leader(proto::Opcode::Write))
-            }
+            Some(Lack::Unknown(_)) if has_other_leader => Err(self.no_leader(Opcode::Write)),
             Some(Lack::Unknown(member)) => {
                 let message = format!(
                     "{what} are not available yet: every member must support them, but node {member} has not been reached since this \
                      node started. Start it, or run beachctl member remove {}",
                     member.node
                 );
-                Err(self.admission.busy(
-                    not_applied,
-                    BusyReason::Prerequisite,
-                    UNKNOWN_RETRY_MS,
-                    message,
-                ))
+                Err(self.retry_later(Effect::NotApplied, UNKNOWN_RETRY_MS, message))
             }
         }
     }
 
+    /// `BUSY` for a request that lacks a [prerequisite](BusyReason::Prerequisite). The client
+    /// retries after at least `ms`.
+    pub fn retry_later(&mut self, effect: Effect, ms: u32, message: impl Display) -> Refusal {
+        self.admission.busy(effect, BusyReason::Prerequisite, ms, message)
+    }
+
     /// Counts and refuses a request that needs disk space.
-    pub fn refuse_no_space(&mut self, effect: proto::Effect, reason: String) -> Refusal {
+    pub fn refuse_no_space(&mut self, effect: Effect, reason: String) -> Refusal {
         self.admission.counters.no_space += 1;
         let error = ErrorReply::new(ErrorCode::NoSpace, effect, reason);
         ErrorReply { retry_after_ms: space::RETRY_AFTER_MS, ..error }.into()
@@ -457,21 +444,21 @@ impl Context {
                     "node {} is the leader, but does not answer this node; ask another node",
                     asked.node
                 );
-                retry_elsewhere(proto::Effect::refused(opcode), "", message)
+                retry_elsewhere(Effect::refused(opcode), "", message)
             }
         }
     }
 
     /// The answer to a stale read while the replay lacks entries.
     pub fn refuse_stale(&mut self, opcode: Opcode, lack: ReplayLack) -> Refusal {
-        let effect = proto::Effect::refused(opcode);
+        let effect = Effect::refused(opcode);
         match lack {
             ReplayLack::Entries(to) => {
                 let applied = self.replica.machine().applied().0;
                 let message = format!(
                     "this node has restarted and replayed its log up to entry {applied}; it serves stale reads when it has reached entry {to}"
                 );
-                self.admission.busy(effect, BusyReason::Prerequisite, 0, message)
+                self.retry_later(effect, 0, message)
             }
             ReplayLack::Addition => {
                 let message = "this node is new, and has not applied the entry that added it yet; \
@@ -488,11 +475,7 @@ impl Context {
 }
 
 /// Asks the client to retry soon: at `leader`, or at any other node if `leader` is empty.
-pub(super) fn retry_elsewhere(
-    effect: proto::Effect,
-    leader: &str,
-    message: impl Into<String>,
-) -> Refusal {
+pub(super) fn retry_elsewhere(effect: Effect, leader: &str, message: impl Into<String>) -> Refusal {
     let error = ErrorReply::new(ErrorCode::NotLeader, effect, message);
     ErrorReply { retry_after_ms: NO_LEADER_RETRY_MS, leader: leader.to_owned(), ..error }.into()
 }

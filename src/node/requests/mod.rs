@@ -12,7 +12,7 @@
 //! tasks       runs reads of several steps; gates bound their memory and their time
 //! ```
 //!
-//! Each [`Feature`] owns its state and its methods, and works with the [`Context`]. This file lists
+//! Each *feature* owns its state and its methods, and works with the [`Context`]. This file lists
 //! the features, and has the steps that involve several of them. Only these steps drive Raft: a
 //! feature returns what it needs from Raft, and [`Requests::follow`] passes on the consequences.
 
@@ -28,7 +28,6 @@ use beachdb_raft::message::Body;
 use beachdb_raft::{Entry, Event, Message};
 use bytes::Bytes;
 use context::{Cause, Context};
-use feature::{Feature, features};
 use leases::renewals::Rounds;
 use reads::Reads;
 use table::{Slot, State, Ticket};
@@ -38,7 +37,6 @@ use writes::Writes;
 pub mod admission;
 pub mod barrier;
 pub mod context;
-pub mod feature;
 pub mod freshness;
 pub mod gates;
 pub mod leadership;
@@ -51,17 +49,28 @@ pub mod txns;
 pub mod watches;
 pub mod writes;
 
-features! {
-    /// The features that serve clients. The node calls them in this order.
-    struct Requests {
-        pub writes: Writes,
-        pub reads: Reads,
-        pub renewals: Rounds,
-        pub watches: Watches,
-    }
+/// The features that serve clients.
+#[derive(Default)]
+pub(crate) struct Requests {
+    pub writes: Writes,
+    pub reads: Reads,
+    pub renewals: Rounds,
+    pub watches: Watches,
 }
 
 impl Requests {
+    /// Does the work that is due. The node calls it at least once a second.
+    pub fn tick(&mut self, cx: &mut Context) {
+        reads::expire_pins(cx);
+        self.watches.serve(cx);
+    }
+
+    /// A connection is closed. The table drops the replies to its requests in any case.
+    pub fn connection_closed(&mut self, cx: &Context, conn: u64) {
+        self.writes.connection_closed(cx, conn);
+        self.watches.connection_closed(conn);
+    }
+
     /// Passes one event to Raft, and returns its answer. The caller starts the log's job.
     pub fn step_raft(&mut self, cx: &mut Context, event: Event) -> RaftAnswer {
         let mut consequences = cx.replica.step_raft(cx.now, event, &mut cx.out);
@@ -93,19 +102,15 @@ impl Requests {
         }
     }
 
-    /// Proposes the writes of this turn as one group.
-    pub fn propose_turn(&mut self, cx: &mut Context) {
-        self.propose_new_rules(cx);
-        if let Some(group) = self.writes.end_turn(cx) {
-            let answer = self.propose_batches(cx, group);
-            self.writes.placed(cx, answer);
-        }
-    }
+    /// Proposes the writes of this turn as one group. The `is_last` turn precedes a drain.
+    pub fn propose_turn(&mut self, cx: &mut Context, is_last: bool) {
+        // The entry of the new rules must precede the waiting writes in the log.
+        let waiting = self.writes.waiting_batches();
+        let consequences = cx.replica.begin_rules(cx.now, waiting, &mut cx.out);
+        self.follow(cx, consequences);
 
-    /// Proposes all writes that wait, because the node is about to stop.
-    pub fn propose_last_turn(&mut self, cx: &mut Context) {
-        self.propose_new_rules(cx);
-        if let Some(group) = self.writes.end_last_turn(cx) {
+        let group = if is_last { self.writes.end_last_turn(cx) } else { self.writes.end_turn(cx) };
+        if let Some(group) = group {
             let answer = self.propose_batches(cx, group);
             self.writes.placed(cx, answer);
         }
@@ -117,15 +122,6 @@ impl Requests {
         let answer = self.step_raft(cx, proposal);
         self.writes.placed(cx, answer);
         cx.replica.kick_log(cx.now);
-    }
-
-    /// Proposes the entry of the [new rules](crate::replica::new_rules), so that it precedes the
-    /// waiting writes in the log.
-    fn propose_new_rules(&mut self, cx: &mut Context) {
-        let waiting = self.writes.waiting_batches();
-        if let Some(consequences) = cx.replica.begin_rules(cx.now, waiting, &mut cx.out) {
-            self.follow(cx, consequences);
-        }
     }
 
     fn propose_batches(&mut self, cx: &mut Context, mut batches: Vec<Bytes>) -> RaftAnswer {
@@ -153,28 +149,26 @@ impl Requests {
             Body::Propose(proposal) => {
                 cx.replica.set_idle(message.from, false);
                 let batches = proposal.batches.iter().map(|batch| &batch[..]);
-                if let Some(consequences) = cx.replica.begin_rules(cx.now, batches, &mut cx.out) {
-                    self.follow(cx, consequences);
-                }
+                let consequences = cx.replica.begin_rules(cx.now, batches, &mut cx.out);
+                self.follow(cx, consequences);
                 let first = cx.out.len();
                 let Some(mut decision) = self.writes.decide_proposal(cx, sender, &proposal) else {
                     return;
                 };
                 let answer =
                     decision.take_payloads().map(|batches| self.propose_batches(cx, batches));
-                self.writes.reply_to_proposal(cx, decision, answer.and_then(|answer| answer.ok()?));
+                self.writes.proposals.reply(cx, decision, answer.and_then(|answer| answer.ok()?));
                 // The reply leaves before the entries, so that the origin recognizes them.
                 cx.out[first..].rotate_right(1);
             }
-            Body::ProposeReply(reply) => {
-                self.writes.proposal_answered(cx, sender, reply);
-            }
+            Body::ProposeReply(reply) => self.writes.proposal_answered(cx, sender, reply),
             _ => {}
         }
     }
 
     /// Applies `entries` as far as possible, and answers the requests that waited for them.
-    /// `observer` gets each applied entry, too.
+    /// `observer` gets each applied entry, too. Entries that a snapshot replaces are never
+    /// reported, so state that must survive a snapshot belongs in the replica's rows.
     pub fn apply(
         &mut self,
         cx: &mut Context,
@@ -185,7 +179,7 @@ impl Requests {
 
         // 1. Change the state. Forwarding looks at the entries first, because it recognizes its
         //    writes by their bytes if the leader's reply is lost.
-        self.writes.will_apply(entries);
+        self.writes.forwarding.will_apply(entries);
         let (applied, result) = cx.replica.apply_entries(cx.now, entries);
 
         // 2. Answer the writes, even if a later entry has failed. A transaction pins the states of
@@ -196,8 +190,8 @@ impl Requests {
                 let outcome = outcome.observed();
                 cx.out.push(Action::Observed(Observed::Applied { index, term, payload, outcome }));
             }
-            // This calls `Feature::applied` of each field. `Writes` replies to the write there.
-            self.applied(cx, &entry);
+            self.writes.applied(cx, &entry);
+            self.renewals.applied(cx, &entry);
             observer(cx, &entry);
         }
         result?;
@@ -276,7 +270,10 @@ impl Requests {
     fn cancel(&mut self, cx: &mut Context, tickets: Vec<Ticket>, cause: Cause) {
         if !tickets.is_empty() {
             tickets.into_iter().for_each(|ticket| cx.cancel(&ticket, cause));
-            self.drop_cancelled(cx);
+            self.writes.drop_cancelled(cx);
+            self.reads.drop_cancelled(cx);
+            self.renewals.drop_cancelled();
+            self.watches.drop_cancelled();
         }
     }
 

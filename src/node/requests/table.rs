@@ -200,6 +200,11 @@ impl Slot {
         Refusal::new(code, self.effect(), message)
     }
 
+    /// The refusal of a request whose files cannot be read.
+    pub fn read_error(&self, error: impl ToString) -> Refusal {
+        self.refusal(ErrorCode::ReadError, error.to_string())
+    }
+
     /// Whether a client waits for the reply.
     pub fn is_open(&self) -> bool {
         self.status.get() == Status::Open

@@ -21,7 +21,6 @@ use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::requests::Requests;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::table::Ticket;
 use announcements::Announcements;
 use beachdb_base::access::{RosterChange, RosterStep};
@@ -88,10 +87,8 @@ impl Members {
             )));
         }
         if let Some((other, at)) = self.probes.commanded() {
-            return Err(busy(
-                cx,
-                &format!("another node is being added, node {other} at {at}; retry"),
-            ));
+            let why = format!("another node is being added, node {other} at {at}; retry");
+            return Err(busy(cx, &why));
         }
 
         cx.admit(ticket)?;
@@ -137,10 +134,8 @@ impl Members {
     /// The server is shutting down: no node is added any more.
     pub fn cancel_introduction(&mut self, cx: &mut Context) {
         if let Some(ticket) = self.probes.cancel_commanded() {
-            cx.finish(
-                &ticket,
-                ticket.refusal(ErrorCode::ShuttingDown, "the server is shutting down"),
-            );
+            let refused = ticket.refusal(ErrorCode::ShuttingDown, "the server is shutting down");
+            cx.finish(&ticket, refused);
         }
     }
 
@@ -206,6 +201,21 @@ impl Members {
             }
         }
     }
+
+    pub fn drop_cancelled(&mut self) {
+        self.probes.drop_cancelled();
+    }
+
+    /// A client waits for the change that it has just requested.
+    pub fn applied(&mut self, cx: &mut Context, entry: &Applied) {
+        if matches!(entry.outcome, Outcome::Changed { .. }) {
+            self.announcements.note_published(cx);
+            self.note_requests(cx);
+            if !changes(cx).is_empty() {
+                self.next_round = cx.now;
+            }
+        }
+    }
 }
 
 /// A member that this leader has found at its new address. The leader copies such an address from
@@ -251,8 +261,7 @@ fn command(
     change: Change,
 ) -> Result<(), Refusal> {
     cx.admit(ticket)?;
-    let ticket = Rc::clone(ticket);
-    requests.propose_command(cx, ticket, Event::ProposeChange(change));
+    requests.propose_command(cx, Rc::clone(ticket), Event::ProposeChange(change));
     Ok(())
 }
 
@@ -390,22 +399,5 @@ fn proposal_of(changes: impl IntoIterator<Item = RosterChange>) -> Event {
 fn propose(cx: &mut Context, requests: &mut Requests, proposal: Event) {
     if requests.step_raft(cx, proposal).is_ok() {
         cx.replica.kick_log(cx.now);
-    }
-}
-
-impl Feature for Members {
-    fn drop_cancelled(&mut self, _cx: &mut Context) {
-        self.probes.drop_cancelled();
-    }
-
-    /// A client waits for the change that it has just requested.
-    fn applied(&mut self, cx: &mut Context, entry: &Applied) {
-        if matches!(entry.outcome, Outcome::Changed { .. }) {
-            self.announcements.note_published(cx);
-            self.note_requests(cx);
-            if !changes(cx).is_empty() {
-                self.next_round = cx.now;
-            }
-        }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::planned;
 use crate::Action;
-use crate::cluster::backup::value;
+use crate::cluster::commands::value;
 use crate::requests::context::Context;
 use crate::requests::table::Ticket;
 use beachdb_base::access::RosterChange;
@@ -123,8 +123,7 @@ impl Probes {
         }
         let reason = match result.and_then(|found| self.check(cx, &probe, found)) {
             Ok(_) if probe.purpose == Purpose::Report => {
-                let reply = value(Bytes::new(), cx.replica.machine().last_seq());
-                cx.finish(probe.ticket.as_ref()?, reply);
+                cx.finish(probe.ticket.as_ref()?, value(cx, Bytes::new()));
                 return None;
             }
             Ok(learner) => return Some((learner, probe.ticket)),

@@ -18,7 +18,7 @@ const INTERVAL: u64 = 64;
 const MAX_MARKS: usize = 1_024;
 
 /// The sum, and its recent values.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Checksum {
     origin: LogIndex,
     newest: Mark,

@@ -86,7 +86,7 @@ pub(crate) const APPLY_SLICE_BYTES: usize = 4 << 20;
 const MANY_DELETES: u64 = 64;
 
 /// The progress of the apply step, and the state that is derived from applied entries.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Applier {
     /// Raft's last commit index. It is at least the applied index.
     commit: LogIndex,
@@ -158,27 +158,14 @@ impl Applier {
         let max_segments = core.config.log_tail_entries + SEGMENTS_AT_OPEN as u64;
         let mut applier = Self {
             commit: applied.max(recorded.unwrap_or_default()),
-            replay_target: None,
             recorded,
             // A flush of nothing but the cluster's own rows is rare.
             has_client_data: applied > LogIndex::ZERO,
             opened_at: applied,
             flushes_replay: core.log.stats().segments > max_segments,
-            has_deleted_many: false,
-            slice_started_at: None,
-            log_bytes_at_flush: 0,
-            wait: DiskWait::default(),
-            prefetch: Prefetch::default(),
-            judge: Judge::default(),
-            small_ranges: SmallRanges::default(),
-            costly_ranges: CostlyRanges::default(),
-            split: Splitting::default(),
-            history: History::default(),
-            lease_clock: LeaseClock::default(),
-            recent_changes: ChangeBuffer::new(core.config.change_buffer_bytes),
             user_changes: UserChanges::new(users_changed),
             checksum: Checksum::new(applied, core.machine.last_seq()),
-            deleted_keys: DeletedKeys::default(),
+            ..Self::default()
         };
         applier.begin_history(core);
         applier

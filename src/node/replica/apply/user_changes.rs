@@ -5,7 +5,7 @@ use beachdb_base::{LogIndex, Nanos};
 use beachdb_raft::Entry;
 
 /// The changes of users in the log and in the state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct UserChanges {
     /// No log entry after this one changes users.
     last: LogIndex,

@@ -97,7 +97,7 @@ fn writer<T: Note>(replica: &Replica, note: T) -> impl FnOnce() -> IoResult<()> 
     let json = serde_json::to_vec(&file).expect("a note has a form in JSON");
     let (disk, dir) = (replica.env().disk.clone(), replica.config().dir.clone());
     move || {
-        // A node may run without a directory.
+        // The directory may be lost.
         if !disk.exists(&dir.join(identity::NAME))? {
             return Ok(());
         }

@@ -140,8 +140,6 @@ pub(crate) struct Space {
     noted_read_only: bool,
     /// The size of the file system, as last measured.
     total_bytes: Option<u64>,
-    /// Whether there is a data directory: a simulated node may have none.
-    has_data_dir: bool,
     /// The job that measures the space also checks the directory.
     pub data_dir: DataDir,
 }
@@ -206,7 +204,7 @@ fn bytes_of(entries: &[Entry]) -> u64 {
 /// The result of the job that runs every second.
 pub(crate) struct Check {
     free: IoResult<Free>,
-    data_dir: Option<DirReport>,
+    data_dir: DirReport,
 }
 
 impl Space {
@@ -214,7 +212,7 @@ impl Space {
         self.reserve.resize(bytes);
     }
 
-    pub fn new(reserve_bytes: u64, data_dir: Option<DataDir>) -> Self {
+    pub fn new(reserve_bytes: u64, data_dir: DataDir) -> Self {
         Self {
             reserve: Reserve::new(reserve_bytes),
             needed_bytes: LEAST_NEEDED_BYTES,
@@ -240,8 +238,7 @@ impl Space {
             releases_scans: false,
             noted_read_only: false,
             total_bytes: None,
-            has_data_dir: data_dir.is_some(),
-            data_dir: data_dir.unwrap_or_default(),
+            data_dir,
         }
     }
 
@@ -573,10 +570,7 @@ impl Space {
         self.written_before_check = self.written_bytes(core);
         let disk = core.env.disk.clone();
         let dir = core.config.dir.clone();
-        let look = self.has_data_dir.then(|| {
-            let live = LiveFiles::of(core);
-            self.data_dir.check_job(&dir, live)
-        });
+        let look = self.data_dir.check_job(&dir, LiveFiles::of(core));
 
         // A flush rewrites the log's data, and a compaction that of the sstables. The entries of a
         // full node must not raise the amount, because the file cannot grow then.
@@ -590,7 +584,7 @@ impl Space {
         let protected_bytes = self.reserve.usual_bytes().min(self.needed_bytes) / 4 * 3;
         let job = move || {
             disk.keep_reserve(protected_bytes);
-            let data_dir = look.map(|look| look.run(&*disk));
+            let data_dir = look.run(&*disk);
             Check { free: Free::measure(&*disk, &dir), data_dir }
         };
         self.check = Some(jobs::spawn(&core.env, Lane::Maintenance, Done::Space, job));
@@ -618,9 +612,7 @@ impl Space {
         self.next_check = now.plus(CHECK_EVERY_NS);
         self.was_checked = true;
 
-        if let Some(report) = check.data_dir {
-            self.data_dir.checked(core, report);
-        }
+        self.data_dir.checked(core, check.data_dir);
         if self.data_dir.is_in_doubt() {
             self.note_read_only(core, now);
             return;
@@ -674,7 +666,7 @@ impl Space {
     /// Stops the node after a fatal error. If a lost directory may explain the error, a check of
     /// the directory comes first.
     pub fn fail(&mut self, core: &mut Core, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
-        if self.has_data_dir && may_come_from_loss(&fatal) {
+        if may_come_from_loss(&fatal) {
             self.data_dir.suspect(now, fatal);
             return self.submit_check(core);
         }

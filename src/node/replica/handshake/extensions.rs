@@ -25,7 +25,7 @@ pub enum Flags {
     Joiner = 2,
 }
 
-/// An older version sends none of them.
+/// The words of one HELLO. Each one is optional.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HelloExtensions {
     /// The hash of the sender's `--initial-cluster-token`.

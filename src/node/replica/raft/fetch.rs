@@ -22,7 +22,7 @@ use beachdb_raft_log::RaftLogError;
 use std::collections::VecDeque;
 
 /// The end of the durable part of the present log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Durable {
     to: LogIndex,
     /// The persists in flight, each with the last entry of the log after it.
@@ -143,7 +143,7 @@ fn unreadable(
             error.to_string()
         );
         if lo <= core.machine.applied().0 {
-            sender.set_wants_flush(true);
+            sender.wants_flush = true;
         }
     }
 }

@@ -2,16 +2,13 @@
 
 use crate::replica::core::Core;
 use crate::replica::step::{RoleChange, Step};
-use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::SLOW_SYNC_NS;
 use beachdb_base::recorder::{Peak, TraceEvent};
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
-use beachdb_proto::documents::PeerCounters;
+use beachdb_raft::LogView;
 use beachdb_raft::message::Body;
-use beachdb_raft::{Action, DurableGroup, Entry, Event, IoId, Message, Persist, Role};
-use beachdb_raft::{LogStore, LogView};
-use beachdb_raft_log::RaftLog;
+use beachdb_raft::{DurableGroup, Entry, IoId, Message, Role};
 use fetch::Durable;
 use outbox::Outbox;
 use quorum_path::QuorumPath;
@@ -22,12 +19,11 @@ pub mod peers;
 pub mod quorum_path;
 
 /// The state between Raft, the log, and the network.
+#[derive(Default)]
 pub(crate) struct RaftIo {
-    /// The allocation for Raft's actions. It is empty between steps.
-    actions: Vec<Action>,
-    outbox: Outbox,
-    durable: Durable,
-    quorum_path: QuorumPath,
+    pub outbox: Outbox,
+    pub durable: Durable,
+    pub quorum_path: QuorumPath,
     /// Limits how many slow syncs are traced.
     slow_syncs: Peak,
     /// The leader and its term after the last change of the role.
@@ -39,34 +35,7 @@ pub(crate) struct RaftIo {
 impl RaftIo {
     /// For a log that ends at `last`, and is durable.
     pub fn new(last: LogIndex) -> Self {
-        Self {
-            actions: Vec::new(),
-            outbox: Outbox::default(),
-            durable: Durable::new(last),
-            quorum_path: QuorumPath::default(),
-            slow_syncs: Peak::default(),
-            leader: None,
-            leads_since: Nanos::ZERO,
-        }
-    }
-
-    /// Steps Raft. The caller carries out the actions, and passes the empty list to
-    /// [`RaftIo::recycle`].
-    pub fn step(&mut self, core: &mut Core, now: Nanos, event: Event) -> Vec<Action> {
-        self.quorum_path.note_event(&event);
-        let mut actions = std::mem::take(&mut self.actions);
-        core.raft.step(now, event, &core.log, &mut actions);
-        actions
-    }
-
-    pub fn recycle(&mut self, actions: Vec<Action>) {
-        debug_assert!(actions.is_empty());
-        self.actions = actions;
-    }
-
-    pub fn persist(&mut self, log: &mut RaftLog, persist: Persist) {
-        self.durable.submitted(&persist);
-        log.submit(persist);
+        Self { durable: Durable::new(last), ..Self::default() }
     }
 
     /// Sends a message of Raft, but not before `after` is durable.
@@ -117,21 +86,6 @@ impl RaftIo {
         }
     }
 
-    /// This node leads, and has committed the entries up to `through`.
-    pub fn committed(&mut self, now: Nanos, through: LogIndex, applied: LogIndex) {
-        self.quorum_path.committed(now, through, applied);
-    }
-
-    /// Divides the time that the entry at `index` took to commit among the stages of `path`.
-    pub fn attribute(&mut self, index: LogIndex, path: &mut Breakdown, stages: &mut StageStats) {
-        self.quorum_path.attribute(index, path, stages);
-    }
-
-    /// The log restarts after a snapshot that ends at `index`.
-    pub fn log_reset(&mut self, index: LogIndex) {
-        self.durable.reset(index);
-    }
-
     /// Records a change of the role, the term, or the leader.
     pub fn role_changed(
         &mut self,
@@ -159,20 +113,8 @@ impl RaftIo {
         RoleChange { leads, deposed }
     }
 
-    pub const fn durable(&self) -> &Durable {
-        &self.durable
-    }
-
     pub const fn leads_since(&self) -> Nanos {
         self.leads_since
-    }
-
-    pub const fn counters(&self) -> PeerCounters {
-        self.outbox.counters
-    }
-
-    pub const fn counters_mut(&mut self) -> &mut PeerCounters {
-        &mut self.outbox.counters
     }
 }
 

@@ -95,7 +95,7 @@ pub(crate) struct Receiver {
     installing: Option<Installing>,
     /// Why the last snapshot was refused, until one is accepted.
     refusal: Option<String>,
-    counters: SnapshotReceiveCounters,
+    pub counters: SnapshotReceiveCounters,
 }
 
 /// The content of a reply to a chunk, without its address.
@@ -173,8 +173,7 @@ impl Receiver {
         from: ReplicaId,
         chunk: SnapshotChunk,
     ) {
-        let session = chunk.session;
-        let transfer = chunk.transfer;
+        let SnapshotChunk { session, transfer, .. } = chunk;
         if let Some(reply) = self.receive_chunk(core, step, space, split, from, chunk) {
             self.reply_to_chunk(step, (from, transfer), session, reply);
         }
@@ -384,8 +383,7 @@ impl Receiver {
         let Some(incoming) = &mut self.incoming else { return };
         let Some((_, len)) = incoming.writing.take_if(|(it, _)| *it == job) else { return };
 
-        let id = incoming.id;
-        let session = incoming.session;
+        let Incoming { id, session, .. } = *incoming;
         match result {
             Ok(()) => {
                 incoming.written += len;
@@ -411,8 +409,7 @@ impl Receiver {
             }
             Err(InstallFault::Fatal(error)) => {
                 self.abandon();
-                let fatal = FatalError::new("the engine", error);
-                step.fail(fatal);
+                step.fail(FatalError::new("the engine", error));
             }
         }
     }
@@ -460,10 +457,6 @@ impl Receiver {
         if deadline.is_some_and(|at| at <= now) {
             self.abandon();
         }
-    }
-
-    pub const fn counters(&self) -> SnapshotReceiveCounters {
-        self.counters
     }
 }
 

@@ -117,12 +117,12 @@ pub(crate) struct Sender {
     waiting: BTreeMap<ReplicaId, Waiting>,
     /// Followers whose last transfer failed, until one succeeds.
     retries: BTreeMap<ReplicaId, Retry>,
-    /// One of them found damage, and no other node was asked to lead since.
-    has_damage: bool,
+    /// A check has found damage in the sstables, and no other node was asked to lead since.
+    pub has_damage: bool,
     started_ids: u64,
     /// A follower needs a snapshot that only a flush can create.
-    wants_flush: bool,
-    counters: SnapshotSendCounters,
+    pub wants_flush: bool,
+    pub counters: SnapshotSendCounters,
 }
 
 impl Sender {
@@ -303,13 +303,8 @@ impl Sender {
             }
             let len = piece.min(transfer.bytes() - transfer.next);
             let read = transfer.source.read(transfer.next, len as usize);
-            let job = jobs::spawn(
-                &core.env,
-                Lane::Replica,
-                move |piece| Done::PieceRead(to, piece),
-                read,
-            );
-            transfer.reading = Some(job);
+            let done = move |piece| Done::PieceRead(to, piece);
+            transfer.reading = Some(jobs::spawn(&core.env, Lane::Replica, done, read));
             self.turns += 1;
             transfer.turn = self.turns;
             self.pace.take(now, len);
@@ -483,29 +478,6 @@ impl Sender {
         }
         self.start_transfers(core, step);
         self.read_pieces(core, step.now);
-    }
-
-    /// Whether a follower waits for a flush, because there is no snapshot for it yet.
-    pub const fn wants_flush(&self) -> bool {
-        self.wants_flush
-    }
-
-    pub const fn set_wants_flush(&mut self, wanted: bool) {
-        self.wants_flush = wanted;
-    }
-
-    /// Whether a check has found damage that another leader's sstables may not have.
-    pub const fn has_damage(&self) -> bool {
-        self.has_damage
-    }
-
-    /// Another node was asked to lead.
-    pub const fn forget_damage(&mut self) {
-        self.has_damage = false;
-    }
-
-    pub const fn counters(&self) -> SnapshotSendCounters {
-        self.counters
     }
 }
 

@@ -43,10 +43,9 @@ use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::limits::{RequestMemory, reserve_for_others, reserve_for_small};
 use beachdb_base::trace::StageStats;
-use beachdb_proto as proto;
 use beachdb_proto::documents::QueueStatus;
 use beachdb_proto::documents::RequestCounters;
-use beachdb_proto::{Cause, Refusal};
+use beachdb_proto::{Cause, Effect, Refusal};
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 use budget::{Budget, Holder, Part, Priority};
 use std::cell::{Cell, RefCell};
@@ -330,7 +329,7 @@ impl Admission {
             self.check_queue(now, ticket, holder, queue, bytes, is_light)
         };
         if let Err((ms, message)) = checked {
-            return Err(self.busy(proto::Effect::refused(opcode), BusyReason::Queue, ms, message));
+            return Err(self.busy(Effect::refused(opcode), BusyReason::Queue, ms, message));
         }
 
         let load = &mut *self.load.borrow_mut();
@@ -355,12 +354,8 @@ impl Admission {
     /// Whether a long read of this user may reserve `bytes` for its result.
     pub fn has_result_memory(&self, user: UserId, size: ReadSize, bytes: usize) -> bool {
         let priority = if size == ReadSize::Small { Priority::Small } else { Priority::Large };
-        self.load.borrow().budget.fits(
-            Part::Results,
-            Holder::of(Part::Results, user, 0),
-            priority,
-            bytes,
-        )
+        let holder = Holder::of(Part::Results, user, 0);
+        self.load.borrow().budget.fits(Part::Results, holder, priority, bytes)
     }
 
     /// Refuses a request whose deadline has already passed.
@@ -373,11 +368,7 @@ impl Admission {
         let late_ms = now.since(ticket.deadline) / 1_000_000;
         let message =
             format!("the deadline passed before the node accepted the request ({late_ms} ms late)");
-        Err(Refusal::new(
-            ErrorCode::DeadlineExceeded,
-            proto::Effect::refused(ticket.opcode),
-            message,
-        ))
+        Err(Refusal::new(ErrorCode::DeadlineExceeded, Effect::refused(ticket.opcode), message))
     }
 
     /// Whether a new read may be refused because it is not small.
@@ -497,7 +488,7 @@ impl Admission {
     /// `retry_after_ms_min`.
     pub fn busy(
         &mut self,
-        effect: proto::Effect,
+        effect: Effect,
         reason: BusyReason,
         retry_after_ms_min: u32,
         message: impl std::fmt::Display,

@@ -25,7 +25,6 @@ use super::{check_owners, lease_info};
 use crate::replica::apply::Applied;
 use crate::replica::apply::lease_clock::{RENEWAL_PAUSE_NS, Urgency};
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::leadership;
 use crate::requests::table::State;
 use crate::requests::table::Ticket;
@@ -325,10 +324,8 @@ impl Rounds {
             cx.finish(&ticket, Response::Leases(reply));
         }
     }
-}
 
-impl Feature for Rounds {
-    fn applied(&mut self, cx: &mut Context, entry: &Applied) {
+    pub fn applied(&mut self, cx: &mut Context, entry: &Applied) {
         if entry.rounds.is_empty() {
             return;
         }
@@ -339,7 +336,7 @@ impl Feature for Rounds {
         }
     }
 
-    fn drop_cancelled(&mut self, _cx: &mut Context) {
+    pub fn drop_cancelled(&mut self) {
         let is_wanted = |renewal: &Renewal| !renewal.ticket.is_cancelled();
         self.next.retain(is_wanted);
         self.in_flight.iter_mut().for_each(|round| round.requests.retain(is_wanted));

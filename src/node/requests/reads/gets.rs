@@ -72,9 +72,8 @@ pub(super) async fn multi_get(ticket: &Slot, work: ReadWork) -> Result<Response,
 
     if gathered.fits() && !gathered.reads.is_empty() {
         if with(|cx| cx.disk.len()) >= LONG_QUEUE {
-            with(|cx| {
-                ticket.reservation().classify(|| ReadSize::of_work(cx.replica.machine(), &work))
-            });
+            let estimate = || with(|cx| ReadSize::of_work(cx.replica.machine(), &work));
+            ticket.reservation().classify(estimate);
         }
         gathered = disk::read(ticket, Box::new(|| gathered.read_disk()), |all| all.bytes).await?;
     }

@@ -23,7 +23,6 @@
 use super::admission::fair_queue::FairQueue;
 use super::admission::{Claim, access, regions};
 use super::context::Context;
-use super::feature::Feature;
 use super::leases::{LeaseQuery, listings};
 use super::table::{Slot, State, Ticket};
 use super::{barrier, gates, leadership, tasks, txns};
@@ -41,7 +40,7 @@ use beachdb_store::txn::decoded::DecodedTxn;
 use next_leader::NextLeader;
 use scans::ScanPlan;
 use size::ReadSize;
-use snapshot::Pin;
+use snapshot::{PagePins, Pin};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -198,13 +197,8 @@ impl Reads {
         let reads = std::mem::take(&mut self.next_round);
         begin_stage(&reads, Stage::Queue, cx.now, Stage::Replicate);
         let leader = cx.replica.raft().leader();
-        self.rounds.push_back(Round {
-            id,
-            leader,
-            begun_at: cx.now,
-            answer: Answer::Waiting,
-            reads,
-        });
+        let round = Round { id, leader, begun_at: cx.now, answer: Answer::Waiting, reads };
+        self.rounds.push_back(round);
         Some(id)
     }
 
@@ -360,6 +354,28 @@ impl Reads {
         };
         next_try.into_iter().chain(cx.page_pins.next_expiry()).min()
     }
+
+    pub fn drop_cancelled(&mut self, cx: &mut Context) {
+        let is_wanted = |read: &Read| !read.ticket.is_cancelled();
+        self.next_round.retain(is_wanted);
+        self.backlog.retain(is_wanted);
+        self.rounds.iter_mut().for_each(|round| round.reads.retain(is_wanted));
+
+        tasks::drop_unwanted(cx);
+        gates::drop_ended(cx);
+        disk::drop_ended(cx);
+    }
+}
+
+/// Releases the pins of reads whose next page has not come. A pin keeps old versions, so a lack of
+/// space ends all pins that no read uses now. Their reads continue while the history has them.
+pub(super) fn expire_pins(cx: &mut Context) {
+    let PagePins { scans, txns } = &mut cx.page_pins;
+    let space = &mut cx.replica.space;
+    let until = |needs_space| if needs_space { Nanos::MAX } else { cx.now };
+    let mut expired = scans.expire(until(space.take_scan_release()));
+    expired.extend(txns.expire(until(space.is_low_for_long() || space.log_is_full())));
+    expired.into_iter().for_each(|seq| Pin::Own(seq).release(cx));
 }
 
 /// The time until `now` belongs to the stage `ended`. The reads then wait in the stage `next`.
@@ -436,31 +452,6 @@ pub(super) fn unreadable(ticket: &Slot, code: ErrorCode, why: impl std::fmt::Dis
 /// write, so reads do not wait for the other committed entries.
 fn reads_what_is_applied(cx: &Context) -> bool {
     cx.replica.space.data_dir.is_in_doubt() && cx.replica.confirms_reads_alone()
-}
-
-impl Feature for Reads {
-    fn tick(&mut self, cx: &mut Context) {
-        // A pin keeps old versions, so a lack of space ends the pins that no read uses now. Their
-        // reads continue as long as the history has their states.
-        let space = &mut cx.replica.space;
-        let until = |needs_space| if needs_space { Nanos::MAX } else { cx.now };
-        let mut expired = cx.page_pins.scans.expire(until(space.take_scan_release()));
-        expired.extend(
-            cx.page_pins.txns.expire(until(space.is_low_for_long() || space.log_is_full())),
-        );
-        expired.into_iter().for_each(|seq| Pin::Own(seq).release(cx));
-    }
-
-    fn drop_cancelled(&mut self, cx: &mut Context) {
-        let is_wanted = |read: &Read| !read.ticket.is_cancelled();
-        self.next_round.retain(is_wanted);
-        self.backlog.retain(is_wanted);
-        self.rounds.iter_mut().for_each(|round| round.reads.retain(is_wanted));
-
-        tasks::drop_unwanted(cx);
-        gates::drop_ended(cx);
-        disk::drop_ended(cx);
-    }
 }
 
 #[cfg(test)]

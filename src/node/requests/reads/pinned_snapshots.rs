@@ -92,10 +92,8 @@ impl PinnedSnapshots {
             self.held.remove(&victim);
             evicted = Some(victim);
         }
-        self.held.insert(
-            seq,
-            PinnedSnapshot { until, last_used: now, users: 0, owners: [owner.to_owned()].into() },
-        );
+        let owners = [owner.to_owned()].into();
+        self.held.insert(seq, PinnedSnapshot { until, last_used: now, users: 0, owners });
         evicted
     }
 

@@ -2,7 +2,6 @@
 
 use super::pinned_snapshots::PinnedSnapshots;
 use super::{disk, failed};
-use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
 use crate::requests::gates::{self, STEP_BYTES};
 use crate::requests::table::Slot;
@@ -67,7 +66,7 @@ impl Snapshot {
                 "revision {seq} is not available on this node yet: its newest sequence number is \
                  {newest}"
             );
-            return Err(cx.admission.busy(Effect::None, BusyReason::Prerequisite, 0, message));
+            return Err(cx.retry_later(Effect::None, 0, message));
         }
         if seq > newest {
             let message = format!(

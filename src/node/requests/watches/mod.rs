@@ -45,7 +45,6 @@ use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{access, regions};
 use crate::requests::barrier;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::leadership;
 use crate::requests::reads::size::ReadSize;
 use crate::requests::reads::{failed, value_bytes};
@@ -111,7 +110,6 @@ struct Watch {
     /// A search by key has failed, or has found its range large. The buffer is then better.
     prefers_buffer: bool,
     max_bytes: usize,
-    received_at: Nanos,
     /// It is answered at this time, even without changes.
     until: Nanos,
 }
@@ -201,7 +199,7 @@ impl Watches {
             self.ended_before_waiting.insert(origin);
             return false;
         };
-        self.ready.extend([Watch { until: watch.received_at, ..watch }]);
+        self.ready.extend([Watch { until: watch.ticket.received_at, ..watch }]);
         true
     }
 
@@ -255,8 +253,7 @@ impl Watches {
         };
         let end = (!end.is_empty()).then(|| end.into());
         let range = KeyRange { start: start.into(), end };
-        let received_at = ticket.received_at;
-        let until = received_at.plus(command.wait_ns());
+        let until = ticket.received_at.plus(command.wait_ns());
         // "From now on" means from its arrival on, even if there is no history yet.
         let is_from_now = from == SequenceNumber::ZERO;
         let next = if is_from_now { cx.replica.machine().last_seq().next() } else { from };
@@ -272,7 +269,6 @@ impl Watches {
             has_waited_for_previous: false,
             prefers_buffer: false,
             max_bytes,
-            received_at,
             until,
         };
         // A watch that lags far behind may be held back here.
@@ -298,7 +294,7 @@ impl Watches {
             self.ready.extend(self.waiting.take_rest(cx.now));
             self.ready.extend(self.searches.take_rest());
             self.ready.extend(self.pacing.take_rest());
-            self.ready.extend(self.previous.take_rest());
+            self.ready.extend(self.previous.waiting.drain(..));
         } else {
             self.waiting.is_crowded = cx.admission.has_many_watches();
             self.ready.extend(self.waiting.take_ended(cx.now));
@@ -328,14 +324,12 @@ impl Watches {
             turn_bytes += bytes;
         }
         if self.ready.is_empty() {
-            let Self {
-                ended_before_waiting, searches, previous, awaiting_history, catch_up, ..
-            } = self;
-            ended_before_waiting.retain(|origin| {
-                searches.has(origin)
-                    || previous.has(origin)
-                    || catch_up.has(origin)
-                    || awaiting_history.iter().any(|watch| watch.ticket.origin == *origin)
+            self.ended_before_waiting.retain(|origin| {
+                let is_meant = |watch: &Watch| watch.ticket.origin == *origin;
+                self.searches.has(origin)
+                    || self.catch_up.has(origin)
+                    || self.previous.waiting.iter().any(is_meant)
+                    || self.awaiting_history.iter().any(is_meant)
             });
         }
         self.previous.start_job(cx);
@@ -346,16 +340,15 @@ impl Watches {
     fn look_for_changes(&mut self, cx: &mut Context, mut watch: Watch, steps: &mut usize) {
         *steps = steps.saturating_sub(1);
         if self.ended_before_waiting.remove(&watch.ticket.origin) {
-            watch.until = watch.received_at;
+            watch.until = watch.ticket.received_at;
         }
         let ticket = &watch.ticket;
         if cx.cancel_if_late(ticket) || !ticket.is_open() {
             return;
         }
         ticket.set_state(State::Local(Stage::Queue));
-        if let Err(denied) =
-            check_again(cx, &watch).and_then(|()| barrier::check(cx, ticket.opcode))
-        {
+        let checked = check_again(cx, &watch).and_then(|()| barrier::check(cx, ticket.opcode));
+        if let Err(denied) = checked {
             return cx.finish(ticket, denied);
         }
         let is_stopping = cx.replica.is_stopping();
@@ -375,22 +368,20 @@ impl Watches {
         let is_recent = watch.next >= cx.replica.apply.recent_changes.from();
         cx.replica.apply.recent_changes.watched();
         if watch.next < first && !(watch.has_begun && is_recent) {
-            let refused = too_old(ticket, watch.next, first);
-            return cx.finish(ticket, refused);
+            return cx.finish(ticket, too_old(ticket, watch.next, first));
         }
         watch.has_begun = true;
         if watch.next > last {
-            let has_waited = watch.until > watch.received_at && watch.until <= cx.now;
+            let has_waited = watch.until > watch.ticket.received_at && watch.until <= cx.now;
             // Progress would keep the client here for another wait. Without a leader the floor does
             // not move, so the client may as well ask from `from` again.
             let can_repeat = watch.from >= first;
             if has_waited && can_repeat && !is_stopping && cx.replica.raft().leader().is_none() {
                 // It may have been removed or cut off. Another node may know of changes.
-                let refused = cx.no_leader(ticket.opcode);
-                return cx.finish(ticket, refused);
+                return cx.finish(ticket, cx.no_leader(ticket.opcode));
             }
             let sends_away = cx.replica.lifecycle().sends_clients_away();
-            if sends_away && watch.until > watch.received_at {
+            if sends_away && watch.until > watch.ticket.received_at {
                 return refuse(cx, &watch, cx.refuse_unhealthy(ticket.opcode));
             }
             if is_stopping || sends_away || watch.until <= cx.now {
@@ -471,11 +462,8 @@ impl Watches {
                 }
                 watch.ticket.set_state(State::Local(Stage::ReadJob));
                 // It has passed the pacing already.
-                self.previous.wait(Watch {
-                    was_delayed: true,
-                    has_waited_for_previous: true,
-                    ..watch
-                });
+                let watch = Watch { was_delayed: true, has_waited_for_previous: true, ..watch };
+                self.previous.waiting.push(watch);
             }
             Added::Impossible => {
                 let why = "the previous values of the next changes do not fit in a reply";
@@ -602,10 +590,25 @@ impl Watches {
         if self.has_runnable(cx) {
             return Some(Nanos::ZERO);
         }
-        [self.waiting.next_end(), self.pacing.next_due(), self.catch_up.next_due()]
-            .into_iter()
-            .flatten()
-            .min()
+        let times = [self.waiting.next_end(), self.pacing.next_due(), self.catch_up.next_due()];
+        times.into_iter().flatten().min()
+    }
+
+    /// The watches that are ready or delayed leave when their turn comes.
+    pub fn drop_cancelled(&mut self) {
+        let is_open = |watch: &Watch| watch.ticket.is_open();
+        self.searches.drop_cancelled();
+        self.previous.waiting.retain(is_open);
+        self.awaiting_history.retain(is_open);
+        self.without_memory.retain(is_open);
+    }
+
+    pub fn connection_closed(&mut self, conn: u64) {
+        let is_open = |watch: &Watch| watch.ticket.is_open();
+        self.waiting.drop_closed(conn);
+        self.searches.drop_closed(conn);
+        self.previous.waiting.retain(is_open);
+        self.awaiting_history.retain(is_open);
     }
 }
 
@@ -615,29 +618,6 @@ fn too_old(ticket: &Slot, from: SequenceNumber, first: SequenceNumber) -> Refusa
          watch from the number after that of the scan"
     );
     Refusal::new(ErrorCode::SnapshotTooOld, proto::Effect::refused(ticket.opcode), message)
-}
-
-impl Feature for Watches {
-    fn tick(&mut self, cx: &mut Context) {
-        self.serve(cx);
-    }
-
-    /// The watches that are ready or delayed leave when their turn comes.
-    fn drop_cancelled(&mut self, _cx: &mut Context) {
-        let is_open = |watch: &Watch| watch.ticket.is_open();
-        self.searches.drop_cancelled();
-        self.previous.retain(is_open);
-        self.awaiting_history.retain(is_open);
-        self.without_memory.retain(is_open);
-    }
-
-    fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
-        let is_open = |watch: &Watch| watch.ticket.is_open();
-        self.waiting.drop_closed(conn);
-        self.searches.drop_closed(conn);
-        self.previous.retain(is_open);
-        self.awaiting_history.retain(is_open);
-    }
 }
 
 /// Only the leader can begin the history, but other nodes can ask it to.

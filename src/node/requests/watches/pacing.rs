@@ -43,7 +43,7 @@ pub(super) struct Pacing {
 }
 
 fn latest(watch: &Watch) -> Nanos {
-    watch.received_at.plus(MAX_DELAY_NS).min(watch.until)
+    watch.ticket.received_at.plus(MAX_DELAY_NS).min(watch.until)
 }
 
 impl Pacing {

@@ -19,7 +19,6 @@
 use super::Watch;
 use super::linked::LinkedChanges;
 use super::recent_values::{ChangeId, MAX_VALUE_BYTES, Outcome, RecentValues};
-use crate::Origin;
 use crate::requests::context::Context;
 use crate::requests::tasks::{self, Promise};
 use beachdb_base::Nanos;
@@ -73,7 +72,7 @@ pub(super) struct Previous {
     job: Option<Promise<Values>>,
     /// Empty while a job runs.
     next: Reads,
-    waiting: Vec<Watch>,
+    pub waiting: Vec<Watch>,
 }
 
 impl Previous {
@@ -212,14 +211,6 @@ impl Previous {
         }
     }
 
-    pub fn wait(&mut self, watch: Watch) {
-        self.waiting.push(watch);
-    }
-
-    pub fn has(&self, origin: &Origin) -> bool {
-        self.waiting.iter().any(|watch| watch.ticket.origin == *origin)
-    }
-
     /// If the job is done, keeps its result, and returns the watches that have waited.
     pub fn take_result(&mut self) -> Vec<Watch> {
         let Some(values) = self.job.as_ref().and_then(Promise::take) else { return Vec::new() };
@@ -230,15 +221,6 @@ impl Previous {
 
     pub fn forget_old(&mut self, now: Nanos) {
         self.recent.forget_old(now);
-    }
-
-    /// Takes out all waiting watches.
-    pub fn take_rest(&mut self) -> Vec<Watch> {
-        std::mem::take(&mut self.waiting)
-    }
-
-    pub fn retain(&mut self, is_wanted: impl Fn(&Watch) -> bool) {
-        self.waiting.retain(is_wanted);
     }
 }
 

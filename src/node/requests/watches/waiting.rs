@@ -62,7 +62,7 @@ impl Waiting {
             self.ranges.add(&watch.range, owner);
         }
         self.ends.insert((watch.until, owner));
-        self.arrivals.insert((watch.received_at, owner));
+        self.arrivals.insert((watch.ticket.received_at, owner));
         self.watches.insert(owner, watch);
     }
 
@@ -72,7 +72,7 @@ impl Waiting {
             self.ranges.remove(&watch.range, owner);
         }
         self.ends.remove(&(watch.until, owner));
-        self.arrivals.remove(&(watch.received_at, owner));
+        self.arrivals.remove(&(watch.ticket.received_at, owner));
         Some(watch)
     }
 
@@ -181,8 +181,7 @@ impl Waiting {
     /// Takes out all watches.
     pub fn take_rest(&mut self, now: Nanos) -> Vec<Watch> {
         let all = self.watches.keys().copied().collect();
-        let next = self.seen.next();
-        self.take_all(now, all, next)
+        self.take_all(now, all, self.seen.next())
     }
 
     /// Drops the watches of a connection.

@@ -52,13 +52,8 @@ pub(super) fn check(
     check_space(cx, batch, txn)?;
     check_space_of_majority(cx, batch, txn, ahead)?;
     barrier::check_write(cx, batch.as_bytes())?;
-    backlog.throttle.check(
-        cx,
-        opcode,
-        ticket.deadline,
-        batch.as_bytes().len(),
-        backlog.unproposed_bytes,
-    )?;
+    let bytes = batch.as_bytes().len();
+    backlog.throttle.check(cx, opcode, ticket.deadline, bytes, backlog.unproposed_bytes)?;
     if txn.is_some() {
         if batch.lease_user().is_some() {
             cx.check_feature("checks of leases without an owner", RULE_FEATURES)?;
@@ -102,7 +97,7 @@ pub(super) fn count(cx: &mut Context, conn: u64, batch: &BatchRef<'_>) {
 fn check_new_session(cx: &mut Context, who: Registrant<'_>) -> Result<(), Refusal> {
     cx.admission.session_pace.check(cx.now, who).map_err(|wait_ns| {
         let message = "too many sessions were registered recently; use one session for many writes";
-        cx.admission.busy(Effect::NotApplied, BusyReason::Prerequisite, whole_ms(wait_ns), message)
+        cx.retry_later(Effect::NotApplied, whole_ms(wait_ns), message)
     })
 }
 

@@ -13,14 +13,13 @@
 
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
+use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::replica::session_offset::begins_session;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
-use crate::requests::admission::BusyReason;
 use crate::requests::admission::Claim;
 use crate::requests::admission::access;
 use crate::requests::barrier;
 use crate::requests::context::Context;
-use crate::requests::feature::Feature;
 use crate::requests::leadership;
 use crate::requests::table::State;
 use crate::requests::table::{Slot, Ticket};
@@ -81,15 +80,15 @@ fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Slot, batch: &Bytes) {
 #[derive(Default)]
 pub(crate) struct Writes {
     beyond_window: BeyondWindow,
-    is_paused_for_split: bool,
+    pub is_paused_for_split: bool,
     window: Window,
     /// As of the last turn: the bytes that forwarding has yet to place in a log. It is `None` on
     /// the only voter, which needs no window.
     unplaced_bytes: Option<usize>,
     unproposed: Unproposed,
-    throttle: Throttle,
+    pub throttle: Throttle,
     /// The bytes of the batches that each user has sent to this node since its start.
-    written: BTreeMap<UserId, u64>,
+    pub written: BTreeMap<UserId, u64>,
     /// The writes that Raft is about to get, in order. It is empty between events.
     offered: Vec<Ticket>,
     offered_bytes: usize,
@@ -98,8 +97,8 @@ pub(crate) struct Writes {
     term: Term,
     /// The undecided writes of terms in which this node no longer leads.
     orphans: BTreeMap<(LogIndex, Term), Ticket>,
-    forwarding: Forwarding,
-    proposals: Proposals,
+    pub forwarding: Forwarding,
+    pub proposals: Proposals,
 }
 
 impl Writes {
@@ -175,10 +174,6 @@ impl Writes {
         }
     }
 
-    pub const fn written(&self) -> &BTreeMap<UserId, u64> {
-        &self.written
-    }
-
     /// The batches that wait to be proposed.
     pub fn waiting_batches(&self) -> impl Iterator<Item = &[u8]> {
         self.unproposed
@@ -229,7 +224,7 @@ impl Writes {
             replica.has_caught_up()
                 && replica.knows_users()
                 && replica.is_member()
-                && !self.awaits_user_change(cx)
+                && !self.proposals.awaits_user_change(replica)
                 && !(replica.blocks_sessions() && self.unproposed.batches().any(begins_session))
         };
         // A write of an earlier term may have to be proposed again, before the later ones of its
@@ -237,16 +232,6 @@ impl Writes {
         cx.leadership.is_moving()
             || self.is_paused_for_split
             || replica.leads() && (!is_sure() || self.forwarding.has_undecided())
-    }
-
-    pub const fn pause_for_split(&mut self, is_held: bool) {
-        self.is_paused_for_split = is_held;
-    }
-
-    /// Whether another node may have acknowledged a change of users that this leader has not
-    /// applied.
-    pub fn awaits_user_change(&self, cx: &Context) -> bool {
-        self.proposals.awaits_user_change(&cx.replica)
     }
 
     /// Ends a turn. Returns the group that the caller proposes to Raft, and then reports with
@@ -269,7 +254,7 @@ impl Writes {
             return None;
         }
         if cx.replica.phase() != Phase::Running {
-            for ticket in self.unproposed.take_tickets() {
+            for Pending { ticket, .. } in self.unproposed.take_pending() {
                 cx.finish(&ticket, cx.refuse_stopping(ticket.opcode));
             }
             return None;
@@ -343,11 +328,8 @@ impl Writes {
                     self.term = term;
                 }
                 if bytes > 0 && self.unplaced_bytes.is_some() {
-                    self.window.add(
-                        LogIndex(first.0 + self.offered.len() as u64 - 1),
-                        bytes,
-                        cx.now,
-                    );
+                    let last = LogIndex(first.0 + self.offered.len() as u64 - 1);
+                    self.window.add(last, bytes, cx.now);
                 }
                 for (index, ticket) in (first.0..).map(LogIndex).zip(self.offered.drain(..)) {
                     ticket.propose(State::Proposed(index));
@@ -410,11 +392,6 @@ impl Writes {
         }
     }
 
-    /// These committed entries are about to be applied.
-    pub fn will_apply(&mut self, entries: &[Entry]) {
-        self.forwarding.will_apply(entries);
-    }
-
     /// A snapshot has replaced the entries up to `at`, so the outcomes of their writes are unknown.
     pub fn installed(&mut self, cx: &mut Context, at: (LogIndex, Term)) {
         let proposed =
@@ -430,7 +407,7 @@ impl Writes {
     }
 
     /// Decides another node's proposal. The caller proposes its payloads, and then calls
-    /// [`Writes::reply_to_proposal`].
+    /// [`Proposals::reply`].
     pub fn decide_proposal(
         &mut self,
         cx: &mut Context,
@@ -445,15 +422,6 @@ impl Writes {
         self.proposals.decide(cx, local, sender, proposal)
     }
 
-    pub fn reply_to_proposal(
-        &mut self,
-        cx: &mut Context,
-        decision: Decision,
-        placement: Option<Placement>,
-    ) {
-        self.proposals.reply(cx, decision, placement);
-    }
-
     /// Takes a leader's reply.
     pub fn proposal_answered(
         &mut self,
@@ -462,18 +430,6 @@ impl Writes {
         reply: ProposalReply,
     ) {
         self.forwarding.proposal_answered(cx, &mut self.window, sender, reply);
-    }
-
-    pub const fn forwarding_mut(&mut self) -> &mut Forwarding {
-        &mut self.forwarding
-    }
-
-    pub const fn throttle(&self) -> &Throttle {
-        &self.throttle
-    }
-
-    pub const fn throttle_mut(&mut self) -> &mut Throttle {
-        &mut self.throttle
     }
 
     /// The state of the queue, with the time for which a write that arrives at `now` would be held.
@@ -496,10 +452,8 @@ impl Writes {
         let turn = (self.unproposed.has_writes() && !are_paused).then(|| self.throttle.due_at());
         turn.into_iter().chain(self.forwarding.due_at(cx, are_paused)).min()
     }
-}
 
-impl Feature for Writes {
-    fn drop_cancelled(&mut self, cx: &mut Context) {
+    pub fn drop_cancelled(&mut self, cx: &Context) {
         self.beyond_window.drop_cancelled();
         self.unproposed.drop_cancelled();
         self.forwarding.drop_cancelled();
@@ -512,17 +466,14 @@ impl Feature for Writes {
     }
 
     /// Answers the writes that were proposed at the entry's index.
-    fn applied(&mut self, cx: &mut Context, entry: &Applied) {
+    pub fn applied(&mut self, cx: &mut Context, entry: &Applied) {
         self.proposals.applied(entry);
         if self.forwarding.has_undecided() {
             self.forwarding.applied(cx, entry);
         }
         if let Some((_, ticket)) = self.proposed.pop_front_if(|(at, _)| *at == entry.index) {
-            cx.replica.io.attribute(
-                entry.index,
-                &mut ticket.path.borrow_mut(),
-                &mut cx.admission.stages,
-            );
+            let stages = &mut cx.admission.stages;
+            cx.replica.io.quorum_path.attribute(entry.index, &mut ticket.path.borrow_mut(), stages);
             ticket.spent(Stage::Apply, cx.now);
             if entry.term == self.term {
                 answer_write(cx, entry, ticket);
@@ -541,7 +492,7 @@ impl Feature for Writes {
         }
     }
 
-    fn connection_closed(&mut self, cx: &mut Context, conn: u64) {
+    pub fn connection_closed(&mut self, cx: &Context, conn: u64) {
         self.forwarding.redirect(conn, false);
         self.beyond_window.connection_closed(conn);
         if self.written.len() > 2 * MAX_USERS {
@@ -618,11 +569,8 @@ pub(crate) fn propose_refused(cx: &mut Context, opcode: Opcode, refusal: &Propos
         | ProposeError::ChangeInFlight { .. }
         | ProposeError::NoCommitInTerm
         | ProposeError::NotCaughtUp { .. }
-        | ProposeError::NoMajorityLeft { .. } => cx.admission.busy(
-            effect,
-            BusyReason::Prerequisite,
-            crate::replica::raft::peers::NO_LEADER_RETRY_MS,
-            refusal.to_string(),
-        ),
+        | ProposeError::NoMajorityLeft { .. } => {
+            cx.retry_later(effect, NO_LEADER_RETRY_MS, refusal)
+        }
     }
 }

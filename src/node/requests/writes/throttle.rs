@@ -92,11 +92,8 @@ impl Throttle {
         // By then, the pace would admit this write, too.
         let ms = whole_ms(wait_ns + self.pressure(&cx.replica).ns_for(bytes as u64));
         let (reason, least, message) = if is_stalled {
-            (
-                BusyReason::Stall,
-                STALL_RETRY_MS_MIN,
-                "writes wait for a flush or a compaction".to_owned(),
-            )
+            let message = "writes wait for a flush or a compaction".to_owned();
+            (BusyReason::Stall, STALL_RETRY_MS_MIN, message)
         } else {
             let cause = match self.pressure(&cx.replica).reason() {
                 StallReason::Space => "old versions crowd the disk",

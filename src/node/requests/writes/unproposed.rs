@@ -30,12 +30,6 @@ impl Unproposed {
         self.writes.push_back((ticket, start..start + batch.as_bytes().len()));
     }
 
-    /// Takes out all writes of this turn.
-    pub fn take_tickets(&mut self) -> Vec<Ticket> {
-        self.bytes.clear();
-        self.writes.drain(..).map(|(ticket, _)| ticket).collect()
-    }
-
     /// Takes out all writes, with their batches.
     pub fn take_pending(&mut self) -> impl Iterator<Item = Pending> {
         self.take_first(self.len()).0

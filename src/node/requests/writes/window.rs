@@ -3,7 +3,7 @@
 //! A lease renewal is a log entry, so it waits for all entries before it. On a slow link, a burst
 //! of writes would delay it until the lease has ended. So each node has at most as many bytes in
 //! flight as it has committed in the last half of an election timeout, the *horizon*. The other
-//! writes wait [outside the log](super::held), where renewals pass them.
+//! writes wait [outside the log](super::beyond_window), where renewals pass them.
 //!
 //! The nodes share the cluster's rate, so their windows add up to one horizon. After a pause, a
 //! window begins small and doubles with each round trip. On a short route, it soon holds nothing

@@ -343,7 +343,7 @@ impl Cluster {
 
     /// The snapshots that a node has installed since its start.
     pub fn installed(&self, node: u64) -> u64 {
-        self.node(node).cx.replica.receiver().counters().installed
+        self.node(node).cx.replica.receiver().counters.installed
     }
 
     /// All nodes have applied the same entries and hold the same data.

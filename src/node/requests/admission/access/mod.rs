@@ -29,7 +29,6 @@
 
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
-use crate::requests::admission::BusyReason;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::context::{Context, retry_elsewhere};
 use crate::requests::leases::{self, LeaseQuery};
@@ -41,11 +40,10 @@ use beachdb_base::access::{AccessChange, Rights, SERVER_USER, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::query::Query;
 use beachdb_base::txn::{Compare, Txn, TxnOp};
-use beachdb_proto as proto;
 use beachdb_proto::{
     AuthRequest, ErrorCode, LeaseRequest, Opcode, Response, ScanRange, TraceRequest, text,
 };
-use beachdb_proto::{Command, Operation, Refusal, Subject};
+use beachdb_proto::{Command, Effect, Operation, Refusal, Subject};
 use beachdb_store::user::{Known, Users};
 use std::collections::BTreeMap;
 
@@ -400,7 +398,7 @@ impl Denied<'_> {
                 (ErrorCode::PermissionDenied, message)
             }
         };
-        Refusal::new(code, proto::Effect::refused(opcode), message)
+        Refusal::new(code, Effect::refused(opcode), message)
     }
 }
 
@@ -413,18 +411,13 @@ pub(crate) fn check(cx: &mut Context, ticket: &Slot, command: &Command<'_>) -> R
     // off.
     match cx.access.login(ticket.origin.conn) {
         Login::Wrong if !requires_login && judge(None, &command.operation).is_err() => {
-            let effect = proto::Effect::refused(opcode);
+            let effect = Effect::refused(opcode);
             let message = "the login of this connection was refused";
             return Err(Refusal::new(ErrorCode::Unauthenticated, effect, message));
         }
         Login::Undecided if opcode.is_write() => {
             let message = "this node could not check the login of this connection; log in again";
-            return Err(cx.admission.busy(
-                proto::Effect::NotApplied,
-                BusyReason::Prerequisite,
-                0,
-                message,
-            ));
+            return Err(cx.retry_later(Effect::NotApplied, 0, message));
         }
         _ => {}
     }
@@ -492,7 +485,7 @@ fn check_refusal_is_final(cx: &Context, caller: Caller, opcode: Opcode) -> Resul
     }
     // After `BUSY`, clients would stay with this node. The reply names no leader, because a tool
     // that asks about this node would follow the address.
-    Err(retry_elsewhere(proto::Effect::refused(opcode), "", USERS_UNKNOWN))
+    Err(retry_elsewhere(Effect::refused(opcode), "", USERS_UNKNOWN))
 }
 
 /// Whether the client of this connection must log in before any other request.
@@ -508,7 +501,7 @@ pub(crate) fn is_unauthenticated(cx: &Context, conn: u64) -> bool {
 }
 
 pub(crate) fn users_unknown(cx: &mut Context, opcode: Opcode) -> Refusal {
-    cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Prerequisite, 0, USERS_UNKNOWN)
+    cx.retry_later(Effect::refused(opcode), 0, USERS_UNKNOWN)
 }
 
 /// Authorizes a read again before it is executed, if users have changed since its admission.
@@ -610,7 +603,6 @@ pub(crate) fn check_session(
     if id == 0 || !cx.replica.requires_login() {
         return Ok(());
     }
-    let not_applied = proto::Effect::NotApplied;
     let begins_at = cx.replica.session_begins_at(id);
     if begins_at > cx.replica.machine().applied().0 {
         if begins_at >= place {
@@ -621,13 +613,13 @@ pub(crate) fn check_session(
             return Ok(());
         }
         let message = format!("the owner of session {id} is not known on this node yet; retry");
-        return Err(cx.admission.busy(not_applied, BusyReason::Prerequisite, 0, message));
+        return Err(cx.retry_later(Effect::NotApplied, 0, message));
     }
     let user = cx.access.who(caller, cx.replica.rows().users()).map(Account::name);
     match cx.replica.rows().session_owner(id) {
         Some(owner) if Some(owner) != user => {
             let message = format!("session {id} belongs to another user");
-            Err(Refusal::new(ErrorCode::PermissionDenied, not_applied, message))
+            Err(Refusal::new(ErrorCode::PermissionDenied, Effect::NotApplied, message))
         }
         _ => Ok(()),
     }
@@ -662,7 +654,7 @@ pub(crate) fn log_in(
     }
     let message =
         format!("no user has this name and this token{}", cx.replica.peers().newness(cx.now));
-    Err(Refusal::new(ErrorCode::AuthFailed, proto::Effect::None, message))
+    Err(Refusal::new(ErrorCode::AuthFailed, Effect::None, message))
 }
 
 /// Authorizes an admin's command again after a wait, if users have changed in the meantime.

@@ -354,12 +354,8 @@ impl Forwarding {
             if cx.cancel_if_late(ticket) {
                 continue;
             }
-            if let Err(refused) = access::check_write_again(
-                cx,
-                ticket,
-                &write.batch,
-                cx.replica.log().last().0.next(),
-            ) {
+            let place = cx.replica.log().last().0.next();
+            if let Err(refused) = access::check_write_again(cx, ticket, &write.batch, place) {
                 cx.finish(ticket, refused);
             } else {
                 ticket.spent(Stage::Queue, cx.now);

@@ -49,8 +49,6 @@ impl Sent {
         at: Nanos,
         ask_at: Nanos,
     ) -> Self {
-        let equalled = BTreeMap::new();
-        let outcomes = BTreeMap::new();
         let bytes = writes.iter().map(|write| write.batch.len()).sum();
         Self {
             leader,
@@ -61,8 +59,8 @@ impl Sent {
             at,
             ask_at,
             after,
-            equalled,
-            outcomes,
+            equalled: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
             has_gap: false,
         }
     }

@@ -38,10 +38,9 @@ use beachdb_base::batch::{BatchError, BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::TxnRef;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
-use beachdb_proto as proto;
 use beachdb_proto::Refusal;
 use beachdb_proto::peer::MAX_REFUSALS;
-use beachdb_proto::{ErrorCode, Opcode};
+use beachdb_proto::{Effect, ErrorCode, Opcode};
 use beachdb_raft::LogView;
 use beachdb_raft::Message;
 use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal as BatchRefusal};
@@ -66,7 +65,7 @@ const TRIES_PER_HEARTBEAT: u64 = 4;
 
 /// The proposals that other nodes have sent in this leader's term.
 #[derive(Debug, Default)]
-pub(super) struct Proposals {
+pub(crate) struct Proposals {
     /// The last term in which this node has led since it started.
     term: Option<Term>,
     /// The last proposals of each origin and run in that term.
@@ -153,7 +152,7 @@ impl Proposals {
     }
 
     /// The batches that are appended and not applied.
-    pub const fn load(&self) -> Load {
+    pub(super) const fn load(&self) -> Load {
         self.load
     }
 
@@ -173,7 +172,7 @@ impl Proposals {
     }
 
     /// Decides a proposal for the leader of `term`. `None`: it gets no reply.
-    pub fn decide(
+    pub(super) fn decide(
         &mut self,
         cx: &mut Context,
         local: LocalWrites<'_>,
@@ -381,12 +380,7 @@ impl Proposals {
             let message = format!(
                 "{batches} writes of other nodes with {queued} bytes wait for the leader to apply them"
             );
-            return Err(cx.admission.busy(
-                proto::Effect::NotApplied,
-                BusyReason::Queue,
-                0,
-                message,
-            ));
+            return Err(cx.admission.busy(Effect::NotApplied, BusyReason::Queue, 0, message));
         }
         validate(batch, txn, config.max_txn_ops).map_err(super::invalid)?;
         // Only the origin knows the user and the deadline.
@@ -403,8 +397,7 @@ impl Proposals {
 }
 
 fn refusal(batch: u32, Refusal { error, .. }: Refusal) -> BatchRefusal {
-    let status = error.code.status();
-    let retry_after_ms = error.retry_after_ms;
+    let (status, retry_after_ms) = (error.code.status(), error.retry_after_ms);
     BatchRefusal { batch, status, retry_after_ms, message: error.message }
 }
 
@@ -416,7 +409,7 @@ fn undecided(run: u64, number: u64) -> ProposalReply {
 /// The reply that sends the clients of the origin to the leader.
 fn refuse_all(proposal: &Proposal, why: &str) -> ProposalReply {
     let message = format!("{why}; send the write to the leader");
-    let refused = Refusal::new(ErrorCode::NotLeader, proto::Effect::NotApplied, message);
+    let refused = Refusal::new(ErrorCode::NotLeader, Effect::NotApplied, message);
     let decided = proposal.batches.len().min(MAX_REFUSALS) as u32;
     let refusals = (0..decided).map(|batch| refusal(batch, refused.clone())).collect();
     ProposalReply { decided, refusals, ..undecided(proposal.run, proposal.number) }
