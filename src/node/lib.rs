@@ -96,9 +96,8 @@ pub use beachdb_proto::documents::{
     MembersStatus, MemoryStatus, PermissionStatus, ProgressStatus, ReadStats, ReplicasStatus,
     RivalStatus, RoleStatus, Status, TransferStatus, UserStatus, UsersStatus, WaitingStatus,
 };
-pub use beachdb_store::apply::EntryOutcome;
-pub use beachdb_store::apply::Replicated;
 pub use beachdb_store::apply::replay::ReplayLimits;
+pub use beachdb_store::apply::{EntryOutcome, Replicated};
 pub use beachdb_store::features::FEATURE_LEASES;
 pub use beachdb_store::kv::{Lookup, Machine, ReadFault, Slice, SliceRange};
 pub use beachdb_store::session::RowError;
@@ -106,8 +105,7 @@ pub use beachdb_store::user::Logins;
 pub use config::{Bootstrap, NodeConfig, Tuning};
 pub use directory::archive::{ArchiveReport, ArchiveSource};
 pub use directory::backup::BackupFile;
-pub use directory::import::import_members;
-pub use directory::import::{ImportedState, import};
+pub use directory::import::{ImportedState, import, import_members};
 pub use directory::jump::jump_warnings;
 pub use directory::lockout::lockout_advice;
 pub use directory::open::{OpenError, UnfitError};
@@ -118,9 +116,8 @@ pub use directory::restore_plan::{Export, RestoreError, RestoreOptions, RestoreP
 pub use directory::seed::Seed;
 pub use directory::verify::{DirKind, VerifyError, verify_dir};
 pub use events::{EngineReport, Node};
-pub use identity::stored_identity;
-pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, is_cluster_id};
-pub use identity::{ETCD_BLOCKER, has_data_besides};
+pub use identity::{CLUSTER_ID_RULE, ETCD_BLOCKER, Identity, IdentityError, has_data_besides};
+pub use identity::{is_cluster_id, stored_identity};
 pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::lifecycle::NodeState;
 pub use replica::neighbors::{Neighbors, RegionVersion};

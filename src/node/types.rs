@@ -1,9 +1,8 @@
 //! The events that a node receives, the actions that it returns, and the feature bits of nodes.
 
+use beachdb_base::Term;
 use beachdb_base::breakdown::Breakdown;
-use beachdb_base::{
-    ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, RegionId, ReplicaId, Term,
-};
+use beachdb_base::{ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, RegionId, ReplicaId};
 use beachdb_env::Completion;
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_proto::{Opcode, Pulse, Reply, Survey};

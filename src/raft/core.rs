@@ -10,10 +10,8 @@ use super::reads::Forwarded;
 use super::replication::Leading;
 use super::timers::Timers;
 use super::trace::Trace;
-use super::{
-    Action, Config, Entry, Event, HardState, IoId, LogView, Parameters, Persist, ProposeError,
-    Role, Start,
-};
+use super::{Action, Config, Entry, Event, HardState, IoId, LogView, Parameters, Persist};
+use super::{ProposeError, Role, Start};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use bytes::Bytes;

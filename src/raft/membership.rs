@@ -14,10 +14,9 @@ use super::context::Context;
 use super::progress::Progress;
 use super::trace::Trace;
 use super::{Action, Change, Entry, ProposeError, Raft, Role, quorum};
+use beachdb_base::ReplicaId;
 use beachdb_base::new_history::NewHistory;
-use beachdb_base::{
-    LogIndex, Member, MemberRole, Membership, MembershipHistory, NodeId, ReplicaId,
-};
+use beachdb_base::{LogIndex, Member, MemberRole, Membership, MembershipHistory, NodeId};
 
 /// The memberships of the log and of its baseline, oldest first. Never empty.
 #[derive(Debug)]

@@ -6,8 +6,7 @@ use crate::requests::admission::access;
 use crate::requests::context::Context;
 use crate::requests::table::Slot;
 use crate::requests::{Requests, barrier};
-use beachdb_proto::Refusal;
-use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
+use beachdb_proto::{Effect, ErrorCode, Opcode, Refusal, Response};
 use bytes::Bytes;
 
 /// Refuses a command unless this node leads, and can judge the rights of its sender.

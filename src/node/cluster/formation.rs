@@ -55,15 +55,13 @@
 
 use super::readiness;
 use crate::requests::context::Context;
-use beachdb_base::checksum;
+use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId};
+use beachdb_base::{ReplicaId, checksum};
 
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::types::PeerFacts;
 use crate::{Action, Bootstrap, NodeState};
-use beachdb_base::{
-    ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, ReplicaId,
-};
 use beachdb_raft as raft;
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! Explains why a node is not ready, and what to do about it.
 
 use super::removals::are_most_other_voters;
-use crate::replica::Phase;
-use crate::replica::Replica;
 use crate::replica::apply::has_too_many_range_deletes;
+use crate::replica::{Phase, Replica};
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::{Bootstrap, LinkStatus, NodeState};

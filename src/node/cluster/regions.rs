@@ -5,19 +5,16 @@
 //! usual, has the old replica *drop* itself, and has the other regions *locate* the new addresses.
 //! Each step can be repeated.
 
-use super::commands::refusal;
-use super::commands::{self, busy};
+use super::commands::{self, busy, refusal};
 use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::requests::context::Context;
-use crate::requests::table::State;
-use crate::requests::table::Ticket;
+use crate::requests::table::{State, Ticket};
 use crate::requests::tasks::{self, with};
 use crate::{Action, FatalError, Identity};
 use beachdb_base::RegionId;
 use beachdb_base::hash::key_hash;
 use beachdb_env::Lane;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Refusal;
+use beachdb_proto::{ErrorCode, Refusal};
 use std::cell::Cell;
 use std::rc::Rc;
 

@@ -21,9 +21,7 @@
 //! passes this check. Naming the key is safe, because only admins can split and they may read all
 //! keys.
 
-use super::commands::busy;
-use super::commands::check_admin_again;
-use super::commands::refusal;
+use super::commands::{busy, check_admin_again, refusal};
 use super::maintenance::Maintenance;
 use crate::identity::is_cluster_id;
 use crate::replica::Phase;
@@ -31,20 +29,16 @@ use crate::replica::disk::region_dirs::probe_links;
 use crate::requests::Requests;
 use crate::requests::context::Context;
 use crate::requests::reads::snapshot::Snapshot;
-use crate::requests::table::Slot;
-use crate::requests::table::Ticket;
+use crate::requests::table::{Slot, Ticket};
 use crate::requests::tasks::{self, Promise, with};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
-use beachdb_base::{
-    ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, RegionId, SequenceNumber,
-    Term,
-};
+use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, RegionId};
+use beachdb_base::{SequenceNumber, Term};
 use beachdb_env::Lane;
-use beachdb_proto::{Opcode, Response, text};
-use beachdb_proto::{Refusal, Reply};
+use beachdb_proto::{Opcode, Refusal, Reply, Response, text};
 use beachdb_raft as raft;
 use beachdb_raft::LogView;
 use beachdb_store::kv::{Lookup, SliceRange};

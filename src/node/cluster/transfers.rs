@@ -12,13 +12,10 @@ use crate::replica::Phase;
 use crate::requests::Requests;
 use crate::requests::context::Context;
 use crate::requests::leadership::next_successor;
-use crate::requests::table::State;
-use crate::requests::table::Ticket;
+use crate::requests::table::{State, Ticket};
 use crate::requests::writes::propose_refused;
 use beachdb_base::{NodeId, Term};
-use beachdb_proto::Refusal;
-use beachdb_proto::Reply;
-use beachdb_proto::{self as proto, ErrorCode, Opcode};
+use beachdb_proto::{self as proto, ErrorCode, Opcode, Refusal, Reply};
 use beachdb_raft::{self as raft};
 use std::rc::Rc;
 

@@ -17,10 +17,8 @@ use beachdb_base::{InternalOp, KeyVersion, LeaseId, LogIndex, Membership, Sequen
 use beachdb_engine::{BulkLoad, EngineOptions};
 use beachdb_env::Env;
 use beachdb_store::apply::{first_members_row, first_rows};
-use beachdb_store::features::{
-    FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
-    FEATURE_TXNS,
-};
+use beachdb_store::features::{FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASES};
+use beachdb_store::features::{FEATURE_RANGE_DELETES, FEATURE_REVISIONS, FEATURE_TXNS};
 use beachdb_store::lease::Leases;
 use beachdb_store::user::{Users, features_of};
 use std::collections::BTreeMap;

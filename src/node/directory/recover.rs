@@ -49,18 +49,15 @@ use crate::directory::new_cluster::{self, only, shrink, voter};
 use crate::directory::open::{members_at_snapshot, superseded};
 use crate::directory::rejoin::has_data;
 use crate::directory::renumber::{Renumbering, UncommittedTail, put_if_unchanged};
-use crate::identity;
-use crate::identity::DAMAGED;
-use crate::identity::{IdentityFile, LOG_DIR, NAME};
+use crate::identity::{DAMAGED, IdentityFile, LOG_DIR, NAME};
 use crate::replica::disk::first_entries::{FirstEntries, Prefix, payload};
 use crate::replica::disk::moved_keys::{self, MovedKey, MovedKeys};
 use crate::replica::lineage;
-use crate::{Identity, IdentityError, Replicated};
+use crate::{Identity, IdentityError, Replicated, identity};
 use beachdb_base::limits::{DEFAULT_SEGMENT_BYTES, MAX_SESSIONS, RECOVERED_TERM_STEP};
 use beachdb_base::new_history::NewHistory;
-use beachdb_base::{
-    ClusterUid, LogIndex, Member, MemberRole, Membership, MembershipError, NodeId, ReplicaId, Term,
-};
+use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, MembershipError, NodeId};
+use beachdb_base::{ReplicaId, Term};
 use beachdb_engine::checkpoint::ENGINE_DIR;
 use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::{Disk, Env, IoError, LockGuard};

@@ -31,10 +31,8 @@
 //! A rejoin cannot know whether enough other replicas are intact. Never run it on a majority. It
 //! copies nothing, so the operator must move a part that is a separate mount.
 
-use crate::identity;
-use crate::identity::DAMAGED;
-use crate::identity::{IdentityFile, LOST_FOUND, NAME, PARTS, TEMP_NAME};
-use crate::{Identity, IdentityError};
+use crate::identity::{DAMAGED, IdentityFile, LOST_FOUND, NAME, PARTS, TEMP_NAME};
+use crate::{Identity, IdentityError, identity};
 use beachdb_base::NodeId;
 use beachdb_env::{Disk, IoError};
 use std::io;

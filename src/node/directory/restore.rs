@@ -12,8 +12,7 @@
 //!
 //! The output is in `server::restore`.
 
-use super::restore_plan::DB_LOG_DIR;
-use super::restore_plan::{RestoreError, RestoreOptions, RestorePlan};
+use super::restore_plan::{DB_LOG_DIR, RestoreError, RestoreOptions, RestorePlan};
 use super::rewind::rewind;
 use super::target::{Target, check_limits};
 use beachdb_base::LogIndex;

@@ -1,10 +1,8 @@
 //! What a driver asks a [`Node`] and reports to it, apart from commands and events.
 
 use super::{Node, report};
-use crate::cluster::claims;
 use crate::cluster::listed::{self};
-use crate::cluster::readiness;
-use crate::cluster::{Cluster, formation, inquiry, survey};
+use crate::cluster::{Cluster, claims, formation, inquiry, readiness, survey};
 use crate::identity::{Claim, IdentityFile};
 use crate::replica::Phase;
 use crate::replica::handshake::{self, Call, HelloExtensions, Receiver};
@@ -14,20 +12,15 @@ use crate::requests::admission::fair_queue::UserId;
 use crate::requests::context::Context;
 use crate::requests::leadership;
 use crate::requests::table::Slot;
-use crate::{
-    CertificateExpiry, ConditionStats, Identity, LinkStatus, MembersStatus, Neighbors, NodeConfig,
-    RegionVersion, Status, Tuning,
-};
-use crate::{EngineReport, Outcomes};
-use crate::{IdentityError, NodeState};
-use crate::{MembersStamp, OutgoingPulse, ProbeKind, TcpQuality};
+use crate::{CertificateExpiry, ConditionStats, EngineReport, Identity, IdentityError, LinkStatus};
+use crate::{MembersStamp, MembersStatus, Neighbors, NodeConfig, NodeState, Outcomes};
+use crate::{OutgoingPulse, ProbeKind, RegionVersion, Status, TcpQuality, Tuning};
 use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::trace::StageStats;
 use beachdb_base::{ClusterUid, LogIndex, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber};
-use beachdb_engine::Engine;
-use beachdb_engine::EngineStats;
+use beachdb_engine::{Engine, EngineStats};
 use beachdb_proto as proto;
 use beachdb_proto::documents::Stats;
 use beachdb_proto::{Command, Notice, Pulse, Refusal, Survey, SurveyReply};

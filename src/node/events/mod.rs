@@ -1,26 +1,22 @@
 //! [`Node`]: routes each command and event to its owner, and its consequences to the others.
 
-use crate::Action;
-use crate::CertificateExpiry;
 use crate::cluster::health::Health;
 use crate::cluster::{Cluster, claims, inquiry, listed};
-use crate::replica::Stored;
 use crate::replica::jobs::Done;
-use crate::replica::{Phase, Replica};
+use crate::replica::{Phase, Replica, Stored};
 use crate::requests::Requests;
 use crate::requests::admission::regions;
 use crate::requests::context::Context;
 use crate::requests::reads::disk;
 use crate::requests::tasks::{self, TaskJob};
 use crate::types::{Event, FatalError};
+use crate::{Action, CertificateExpiry};
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::{Completion, LockGuard};
 use beachdb_proto::documents::Settings;
 use beachdb_raft as raft;
-use beachdb_raft::Entry;
-use beachdb_raft::LogView;
-use beachdb_raft::Message;
 use beachdb_raft::message::Body;
+use beachdb_raft::{Entry, LogView, Message};
 
 mod commands;
 mod driver;

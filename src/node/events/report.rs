@@ -8,15 +8,10 @@ use crate::requests::gates::Gate;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Member, Nanos};
 use beachdb_engine::EngineStats;
-use beachdb_proto::Response;
-use beachdb_proto::Subject;
-use beachdb_proto::documents::{
-    MemberStatus, MembersStatus, MemoryStatus, ProgressStatus, ReadStats, RosterEntry, Snapshots,
-    StageHistogram, Stats, Status,
-};
-use beachdb_proto::{Description, Summary};
-use beachdb_raft::LogStore;
-use beachdb_raft::RaftStatus;
+use beachdb_proto::documents::{MemberStatus, MembersStatus, MemoryStatus, ProgressStatus};
+use beachdb_proto::documents::{ReadStats, RosterEntry, Snapshots, StageHistogram, Stats, Status};
+use beachdb_proto::{Description, Response, Subject, Summary};
+use beachdb_raft::{LogStore, RaftStatus};
 
 /// Trace events shown in STATS.
 const EVENTS_SHOWN: usize = 32;

@@ -14,13 +14,11 @@
 //! that steps Raft returns its [`Consequences`].
 
 use self::core::Core;
-use self::raft::RaftIo;
-use self::raft::fetch;
 use self::raft::peers::{Lack, Peers};
-use crate::MembersStamp;
+use self::raft::{RaftIo, fetch};
 use crate::config::Tuning;
 use crate::types::{FatalError, Observed, RAFT};
-use crate::{Action, Identity, Logins, NodeConfig, PeerFacts, Tally};
+use crate::{Action, Identity, Logins, MembersStamp, NodeConfig, PeerFacts, Tally};
 use apply::lease_clock::Urgency;
 use apply::{Applied, Applier, ReplayLack, has_too_many_range_deletes};
 use archivers::Archivers;
@@ -30,24 +28,16 @@ use beachdb_base::lease::Renewals;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::timeline::TimelineView;
 use beachdb_base::trace::StageStats;
-use beachdb_base::usage;
-use beachdb_base::{
-    ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term,
-};
+use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber};
+use beachdb_base::{Term, usage};
 use beachdb_engine::{JobOutcome, Pressure};
-use beachdb_env::JobId;
-use beachdb_env::{Completion, Env};
-use beachdb_proto::documents::ReplayStatus;
-use beachdb_proto::documents::{ArchiveStatus, HistoryCut};
+use beachdb_env::{Completion, Env, JobId};
+use beachdb_proto::documents::{ArchiveStatus, HistoryCut, ReplayStatus};
 use beachdb_raft::message::{Append, Body};
-use beachdb_raft::{
-    Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, ProposeError, Raft, Role,
-    Start,
-};
-use beachdb_raft::{LogStore, LogView};
+use beachdb_raft::{Action as RaftAction, Entry, Event, HardState, LogOutcome, LogStore, LogView};
+use beachdb_raft::{Message, ProposeError, Raft, Role, Start};
 use beachdb_raft_log::{RaftLog, RaftLogRecovery};
-use beachdb_store::apply::Outcome;
-use beachdb_store::apply::Replicated;
+use beachdb_store::apply::{Outcome, Replicated};
 use beachdb_store::kv::Machine;
 use beachdb_store::txn::Before;
 use bytes::Bytes;

@@ -1,7 +1,6 @@
 //! [`Step`]: one call of the replica, and the [`Consequences`] that it returns.
 
-use crate::Action;
-use crate::FatalError;
+use crate::{Action, FatalError};
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_raft::{Entry, Event, ProposeError, ReadId};
 use std::collections::VecDeque;

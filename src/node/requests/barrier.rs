@@ -16,8 +16,7 @@ use beachdb_base::NodeId;
 use beachdb_base::access::AccessEntry;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::shell::{shell_path, shell_word};
-use beachdb_proto::{AdminRequest, Effect, Opcode, RegionRequest};
-use beachdb_proto::{Command, Operation, Refusal};
+use beachdb_proto::{AdminRequest, Command, Effect, Opcode, Operation, Refusal, RegionRequest};
 
 /// Refuses a request at any barrier.
 pub(crate) fn check(cx: &mut Context, opcode: Opcode) -> Result<(), Refusal> {

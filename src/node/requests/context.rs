@@ -1,9 +1,6 @@
 //! [`Context`]: the state with which every feature works, the beginning and the end of each
 //! request, and the refusals that features share.
 
-use crate::Action;
-use crate::NodeState;
-use crate::Origin;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
 use crate::replica::disk::space;
@@ -22,16 +19,14 @@ use crate::requests::reads::size::ReadSize;
 use crate::requests::reads::snapshot::PagePins;
 use crate::requests::table::{Slot, State, Table, Ticket};
 use crate::requests::tasks::Tasks;
-use crate::{FatalError, LinkStatus};
+use crate::{Action, FatalError, LinkStatus, NodeState, Origin};
 use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::change::Changes;
 use beachdb_base::executor::TaskId;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode};
-use beachdb_proto::{Refusal, Reply};
-use beachdb_proto::{Response, found_bytes};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Refusal, Reply, Response, found_bytes};
 use std::fmt::Display;
 
 /// When a client should retry a request that needs a feature, while a member's features are

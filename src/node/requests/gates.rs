@@ -9,16 +9,14 @@
 //! - The gates share the memory by the same rule as users, so each kind of read gets a part.
 //! - An idle gate admits one read even without memory, so no read starves.
 
-use super::admission::fair_queue::UserId;
-use super::admission::fair_queue::{FairQueue, Requester};
+use super::admission::fair_queue::{FairQueue, Requester, UserId};
 use super::context::Context;
 use super::reads::size::ReadSize;
 use super::table::Slot;
 use super::tasks::{self, with};
 use beachdb_base::executor::{TaskId, suspend};
-use beachdb_base::limits::MAX_MULTI_GET_BYTES;
 use beachdb_base::limits::reserve_for_others;
-use beachdb_base::limits::{READ_TURN_BYTES, SCAN_TURN_STEPS};
+use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, SCAN_TURN_STEPS};
 use beachdb_base::trace::Stage;
 use beachdb_store::kv::Machine;
 use std::collections::VecDeque;

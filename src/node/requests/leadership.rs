@@ -51,14 +51,12 @@
 
 use crate::NodeConfig;
 use crate::requests::context::Context;
-use beachdb_base::ReplicaId;
-use beachdb_raft::{FollowerStatus, ProgressState, Raft};
+use beachdb_base::{Nanos, NodeId, ReplicaId, Term};
+use beachdb_raft::{FollowerStatus, ProgressState, Raft, Role};
 use std::cmp::Reverse;
 
 use crate::replica::{Phase, Replica};
-use beachdb_base::{Nanos, NodeId, Term};
 use beachdb_proto::Opcode;
-use beachdb_raft::Role;
 
 /// Election timeouts that requests wait for a leader that answers. An election takes two at most,
 /// unless votes are split.

@@ -23,14 +23,12 @@
 //! - Health affects only where clients and the [leadership](placement) go. Safety never depends on
 //!   it.
 
-use crate::NodeState;
 use crate::replica::lifecycle::{Cause, Unhealthy};
 use crate::requests::Requests;
 use crate::requests::context::Context;
-use crate::{OutgoingPulse, TcpQuality};
+use crate::{NodeState, OutgoingPulse, TcpQuality};
 use beachdb_base::{Nanos, NodeId, ReplicaId, Term};
-use beachdb_proto::documents;
-use beachdb_proto::{FreeSpace, Pulse, Strain};
+use beachdb_proto::{FreeSpace, Pulse, Strain, documents};
 use beachdb_raft::Event;
 use contact::Contact;
 use fault::Fault;

@@ -15,8 +15,7 @@
 //! operator gets this refusal. A request in the roster is repeated in the next round, and withdrawn
 //! after [`WITHDRAW_NS`]. A new leader simply continues with the roster.
 
-use super::commands::refusal;
-use super::commands::{busy, check_admin_again, check_leader};
+use super::commands::{busy, check_admin_again, check_leader, refusal};
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::requests::Requests;
@@ -27,8 +26,7 @@ use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::address::Address;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Member, Nanos, NodeId, ReplicaId};
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Refusal;
+use beachdb_proto::{ErrorCode, Refusal};
 use beachdb_raft::{self as raft, Change, Event, Raft};
 use beachdb_store::apply::Outcome;
 use beachdb_store::cluster::roster::Pending;

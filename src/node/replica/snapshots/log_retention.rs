@@ -30,16 +30,13 @@
 //! becomes the leader, and every second while space is low.
 
 use super::send::Sender;
-use crate::NodeConfig;
 use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::step::Step;
-use crate::{Action, Observed};
+use crate::{Action, NodeConfig, Observed};
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
-use beachdb_raft::LogStore;
-use beachdb_raft::LogView;
-use beachdb_raft::ProgressState;
+use beachdb_raft::{LogStore, LogView, ProgressState};
 use std::collections::BTreeMap;
 
 /// Election timeouts for which the log is kept for a follower that makes no progress after its

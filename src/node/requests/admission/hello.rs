@@ -4,8 +4,7 @@ use crate::replica::Replica;
 use crate::{Bootstrap, Identity};
 use beachdb_base::{ClusterUid, Nanos, RegionId};
 use beachdb_proto as proto;
-use beachdb_proto::{ClusterIdentity, Refusal};
-use beachdb_proto::{ErrorCode, HelloReply, HelloRequest, Response};
+use beachdb_proto::{ClusterIdentity, ErrorCode, HelloReply, HelloRequest, Refusal, Response};
 
 pub(crate) fn reply(
     replica: &Replica,

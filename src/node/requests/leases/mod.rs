@@ -20,8 +20,7 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{self, ID_BASES, LeaseChange};
 use beachdb_base::txn::Txn;
-use beachdb_proto::Refusal;
-use beachdb_proto::{Effect, ErrorCode, LeaseInfo};
+use beachdb_proto::{Effect, ErrorCode, LeaseInfo, Refusal};
 use beachdb_store::features::RULE_FEATURES;
 use beachdb_store::lease::{Lease, LeaseRefusal};
 

@@ -1,15 +1,13 @@
 //! Admits a transaction as a read if it has no changes, and otherwise as a write.
 
-use crate::requests::Ticket;
 use crate::requests::admission::Claim;
 use crate::requests::context::Context;
-use crate::requests::leases;
 use crate::requests::reads::{ReadWork, Reads};
 use crate::requests::writes::{Writes, invalid};
+use crate::requests::{Ticket, leases};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_TXN_READS};
-use beachdb_proto::{Effect, ErrorCode};
-use beachdb_proto::{Refusal, TxnCommand};
+use beachdb_proto::{Effect, ErrorCode, Refusal, TxnCommand};
 use beachdb_store::txn::decoded::DecodedTxn;
 
 pub(crate) fn admit(

@@ -25,10 +25,8 @@ use super::reads::{failed, unreadable};
 use super::table::{Slot, State, Ticket};
 use super::tasks::{self, with};
 use beachdb_base::SequenceNumber;
-use beachdb_base::limits::SCAN_SLICE_STEPS;
-use beachdb_base::limits::{
-    MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, SMALL_READ_BYTES,
-};
+use beachdb_base::limits::{MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
+use beachdb_base::limits::{SCAN_SLICE_STEPS, SMALL_READ_BYTES};
 use beachdb_base::trace::Stage;
 use beachdb_base::txn::{Entry, ExecutedRead, IndexedReads, OpResult, Txn, TxnSummary};
 use beachdb_base::txn::{TxnOp, TxnResult};
@@ -36,8 +34,7 @@ use beachdb_engine::CountSlice;
 use beachdb_env::Lane;
 use beachdb_proto::{Effect, ErrorCode, Refusal, Response, found_bytes};
 use beachdb_store::apply::txn_refusal;
-use beachdb_store::kv::Machine;
-use beachdb_store::kv::{DiskRead, Lookup, ReadFault, SliceRange, VersionedSlice};
+use beachdb_store::kv::{DiskRead, Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
 use beachdb_store::session::{KeptTxn, SessionOutcome};
 use beachdb_store::txn::decoded::DecodedTxn;
 use beachdb_store::txn::{Step, TxnFacts};

@@ -40,26 +40,22 @@
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
 use crate::replica::Phase;
-use crate::requests::admission::Claim;
 use crate::requests::admission::fair_queue::FairQueue;
-use crate::requests::admission::{access, regions};
-use crate::requests::barrier;
+use crate::requests::admission::{Claim, access, regions};
 use crate::requests::context::Context;
-use crate::requests::leadership;
 use crate::requests::reads::size::ReadSize;
 use crate::requests::reads::{failed, value_bytes};
-use crate::requests::table::State;
-use crate::requests::table::{Slot, Ticket};
+use crate::requests::table::{Slot, State, Ticket};
 use crate::requests::tasks::Promise;
 use crate::requests::writes::forwarding;
+use crate::requests::{barrier, leadership};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::change::{Change, Changes, ChangesOf};
 use beachdb_base::limits::{MAX_SCAN_BYTES, READ_TURN_BYTES, SCAN_SLICE_STEPS, SCAN_TURN_STEPS};
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::{self as proto, ErrorCode, Response};
-use beachdb_proto::{Refusal, WatchCommand};
+use beachdb_proto::{self as proto, ErrorCode, Refusal, Response, WatchCommand};
 use beachdb_store::kv::{Lookup, ReadFault};
 use catch_up::CatchUp;
 use linked::LinkedChanges;

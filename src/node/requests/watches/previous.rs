@@ -25,8 +25,7 @@ use beachdb_base::Nanos;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_env::Lane;
 use beachdb_store::history::change_buffer::ChangeBuffer;
-use beachdb_store::kv::Machine;
-use beachdb_store::kv::{DiskRead, Lookup, ReadFault};
+use beachdb_store::kv::{DiskRead, Lookup, Machine, ReadFault};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 

@@ -8,8 +8,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::change::ChangesOf;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_env::Lane;
-use beachdb_store::kv::Slice;
-use beachdb_store::kv::{Lookup, ReadFault, SliceRange};
+use beachdb_store::kv::{Lookup, ReadFault, Slice, SliceRange};
 
 /// A search collects at most this fraction of the capacity of the buffer of recent changes. That is
 /// enough for several replies, because a search may have to read whole sstables.

@@ -19,8 +19,7 @@
 
 use super::Watch;
 use super::ranges::KeyRange;
-use super::search::Output;
-use super::search::Size;
+use super::search::{Output, Size};
 use crate::Origin;
 use crate::requests::tasks::Promise;
 use beachdb_base::SequenceNumber;

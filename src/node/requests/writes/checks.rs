@@ -5,21 +5,18 @@ use super::proposals::Load;
 use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
 use crate::NodeConfig;
 use crate::replica::disk::space::{LARGE_WRITE_BYTES, is_put};
-use crate::requests::Slot;
 use crate::requests::admission::BusyReason;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
-use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::member_space::Shortage;
+use crate::requests::{Slot, barrier};
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
-use beachdb_proto::Opcode;
-use beachdb_proto::Refusal;
-use beachdb_proto::{Effect, ErrorCode};
+use beachdb_proto::{Effect, ErrorCode, Opcode, Refusal};
 use beachdb_store::features::RULE_FEATURES;
 
 /// About the time until the followers report their free space again.

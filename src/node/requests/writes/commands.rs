@@ -6,8 +6,7 @@ use crate::requests::context::Context;
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::{AccessChange, AccessError, AccessRefusal, SERVER_USER, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_proto::Refusal;
-use beachdb_proto::{Effect, ErrorCode};
+use beachdb_proto::{Effect, ErrorCode, Refusal};
 
 /// Admits a change of users. The apply step decides whether the change is valid.
 pub(crate) fn change_users(

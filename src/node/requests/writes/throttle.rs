@@ -40,8 +40,7 @@ use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteState};
 use beachdb_proto as proto;
-use beachdb_proto::Opcode;
-use beachdb_proto::Refusal;
+use beachdb_proto::{Opcode, Refusal};
 use std::collections::BTreeMap;
 
 /// Throttled writes wait this much longer, so that they form a group. A sync for each one would

@@ -36,15 +36,13 @@
 //! The node never resumes the use of the directory, because Raft and the engine have missed too
 //! much. It must be restarted when the directory is in place again.
 
-use crate::FatalError;
-use crate::identity;
 use crate::replica::Phase;
 use crate::replica::core::Core;
+use crate::{FatalError, identity};
 use beachdb_base::Nanos;
 use beachdb_engine::manifest::{parse_table_file_name, table_file_name};
 use beachdb_env::{DirFate, Disk, HeldDir, IoError, IoResult};
-use beachdb_raft::LogStore;
-use beachdb_raft::Role;
+use beachdb_raft::{LogStore, Role};
 use beachdb_wal::LogKind;
 use std::collections::BTreeSet;
 use std::error::Error;

@@ -40,10 +40,8 @@ use beachdb_base::access::{AccessChange, Rights, SERVER_USER, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::query::Query;
 use beachdb_base::txn::{Compare, Txn, TxnOp};
-use beachdb_proto::{
-    AuthRequest, ErrorCode, LeaseRequest, Opcode, Response, ScanRange, TraceRequest, text,
-};
-use beachdb_proto::{Command, Effect, Operation, Refusal, Subject};
+use beachdb_proto::{AuthRequest, Command, Effect, ErrorCode, LeaseRequest, Opcode, Operation};
+use beachdb_proto::{Refusal, Response, ScanRange, Subject, TraceRequest, text};
 use beachdb_store::user::{Known, Users};
 use std::collections::BTreeMap;
 
