@@ -9,6 +9,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use byteorder::{BigEndian, ByteOrder};
 use bytes::Bytes;
+use std::ops::{Range, RangeBounds};
 
 /// Longest start, end, or resume key of a scan: the successor of the longest key.
 pub const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
@@ -16,74 +17,110 @@ pub const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
 /// What is wrong with a body, and where.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{field} at body byte {offset}: expected {expected}, found {found}")]
+#[expect(missing_docs, reason = "the message describes the fields")]
 pub struct BodyError {
-    /// The field.
     pub field: &'static str,
-    /// Where it is in the body.
     pub offset: usize,
-    /// The expected value.
     pub expected: &'static str,
-    /// The value that was found.
     pub found: u64,
 }
 
-/// An invalid field of a request: its name, its offset, the expected value, and the actual value.
-pub(super) type Fault = (&'static str, usize, &'static str, usize);
-
-/// One body. Reads of fields panic beyond its end: lengths are checked first.
-pub(super) struct Reader<'a> {
-    pub(super) body: &'a Bytes,
+/// The error for the number `found` in a field.
+pub(super) fn bad(
+    field: &'static str,
+    offset: usize,
+    expected: &'static str,
+    found: impl TryInto<u64>,
+) -> BodyError {
+    BodyError { field, offset, expected, found: found.try_into().unwrap_or(u64::MAX) }
 }
 
-impl Reader<'_> {
-    pub(super) const fn bad(
-        &self,
-        field: &'static str,
-        offset: usize,
-        expected: &'static str,
-        found: u64,
-    ) -> BodyError {
-        BodyError { field, offset, expected, found }
+/// One body. Reads of fields panic beyond its end: lengths are checked first.
+pub(super) struct Reader<'a, B: ?Sized = Bytes> {
+    pub(super) body: &'a B,
+}
+
+/// The body of a request, which the decoded request borrows.
+pub(super) type RequestReader<'a> = Reader<'a, [u8]>;
+
+impl<'a, B: AsRef<[u8]> + ?Sized> Reader<'a, B> {
+    fn bytes(&self) -> &'a [u8] {
+        self.body.as_ref()
     }
 
     pub(super) fn len_is(&self, len: usize, expected: &'static str) -> Result<(), BodyError> {
-        if self.body.len() == len {
+        if self.bytes().len() == len {
             return Ok(());
         }
-        Err(self.bad("body length", 0, expected, self.body.len() as u64))
+        Err(bad("body length", 0, expected, self.bytes().len()))
     }
 
     pub(super) fn len_at_least(&self, len: usize, expected: &'static str) -> Result<(), BodyError> {
-        if self.body.len() >= len {
+        if self.bytes().len() >= len {
             return Ok(());
         }
-        Err(self.bad("body length", 0, expected, self.body.len() as u64))
+        Err(bad("body length", 0, expected, self.bytes().len()))
     }
 
     pub(super) fn u64(&self, at: usize) -> u64 {
-        BigEndian::read_u64(&self.body[at..at + 8])
+        BigEndian::read_u64(&self.bytes()[at..at + 8])
     }
 
     pub(super) fn u32(&self, at: usize) -> u32 {
-        BigEndian::read_u32(&self.body[at..at + 4])
+        BigEndian::read_u32(&self.bytes()[at..at + 4])
     }
 
     pub(super) fn u16(&self, at: usize) -> u16 {
-        BigEndian::read_u16(&self.body[at..at + 2])
+        BigEndian::read_u16(&self.bytes()[at..at + 2])
+    }
+
+    /// A length or a count of two bytes, which must be in `range`.
+    pub(super) fn len16(
+        &self,
+        at: usize,
+        field: &'static str,
+        range: impl RangeBounds<usize>,
+        expected: &'static str,
+    ) -> Result<usize, BodyError> {
+        let len = usize::from(self.u16(at));
+        if range.contains(&len) { Ok(len) } else { Err(bad(field, at, expected, len)) }
+    }
+
+    /// A length or a count of four bytes, which must be in `range`.
+    pub(super) fn len32(
+        &self,
+        at: usize,
+        field: &'static str,
+        range: impl RangeBounds<usize>,
+        expected: &'static str,
+    ) -> Result<usize, BodyError> {
+        let len = self.u32(at) as usize;
+        if range.contains(&len) { Ok(len) } else { Err(bad(field, at, expected, len)) }
+    }
+
+    /// As `zero`, but the error has the offset of the wrong byte.
+    pub(super) fn reserved(&self, bytes: Range<usize>) -> Result<(), BodyError> {
+        bytes.into_iter().try_for_each(|at| self.zero(at, 1, "reserved"))
     }
 
     pub(super) fn zero(&self, at: usize, len: usize, field: &'static str) -> Result<(), BodyError> {
-        match self.body[at..at + len].iter().find(|b| **b != 0) {
+        match self.bytes()[at..at + len].iter().find(|b| **b != 0) {
             None => Ok(()),
-            Some(&b) => Err(self.bad(field, at, "0", b.into())),
+            Some(&b) => Err(bad(field, at, "0", b)),
         }
     }
 
     pub(super) fn seq(&self, at: usize, field: &'static str) -> Result<SequenceNumber, BodyError> {
         match self.u64(at) {
             n if n <= SequenceNumber::MAX.0 => Ok(SequenceNumber(n)),
-            n => Err(self.bad(field, at, "below 2^56", n)),
+            n => Err(bad(field, at, "below 2^56", n)),
         }
+    }
+
+    /// The first row of a request, in which 0 stands for the present.
+    pub(super) fn snapshot(&self, field: &'static str) -> Result<SequenceNumber, BodyError> {
+        let expected = "a sequence number below 2^56, or 0";
+        self.seq(0, field).map_err(|e| BodyError { expected, ..e })
     }
 
     pub(super) fn text(
@@ -91,17 +128,38 @@ impl Reader<'_> {
         at: usize,
         len: usize,
         field: &'static str,
-    ) -> Result<String, BodyError> {
-        std::str::from_utf8(&self.body[at..at + len])
-            .map(str::to_owned)
-            .map_err(|e| self.bad(field, at, "UTF-8", e.valid_up_to() as u64))
+    ) -> Result<&'a str, BodyError> {
+        str::from_utf8(&self.bytes()[at..at + len])
+            .map_err(|e| bad(field, at, "UTF-8", e.valid_up_to()))
+    }
+
+    /// Text without control characters.
+    pub(super) fn line(
+        &self,
+        at: usize,
+        len: usize,
+        field: &'static str,
+    ) -> Result<&'a str, BodyError> {
+        let text = self.text(at, len, field)?;
+        match text.find(char::is_control) {
+            None => Ok(text),
+            Some(n) => {
+                Err(bad(field, at + n, "text without control characters", text.as_bytes()[n]))
+            }
+        }
     }
 }
 
 pub(super) fn put_u64s<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
-    for word in words {
-        out.extend_from_slice(&word.to_be_bytes());
-    }
+    out.extend_from_slice(words.map(u64::to_be_bytes).as_flattened());
+}
+
+pub(super) fn put_u32s<const N: usize>(out: &mut Vec<u8>, words: [u32; N]) {
+    out.extend_from_slice(words.map(u32::to_be_bytes).as_flattened());
+}
+
+pub(super) fn put_u16s<const N: usize>(out: &mut Vec<u8>, words: [u16; N]) {
+    out.extend_from_slice(words.map(u16::to_be_bytes).as_flattened());
 }
 
 /// Zero bytes after `len` bytes up to the next row.

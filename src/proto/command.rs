@@ -143,18 +143,11 @@ impl<'a> Command<'a> {
         deadline: Nanos,
         bytes: usize,
     ) -> Self {
-        let is_stale = matches!(
-            request,
-            Request::StaleGet { .. }
-                | Request::StaleMultiGet(_)
-                | Request::StaleScan(_)
-                | Request::StaleTxn(_)
-        );
         Self {
             id,
+            is_stale: request.is_stale(),
             operation: request.into(),
             user: None,
-            is_stale,
             wants_details: false,
             received_at,
             deadline,
@@ -188,19 +181,15 @@ impl<'a> From<Request<'a>> for Operation<'a> {
             Request::Txn(batch) | Request::StaleTxn(batch) => Self::of_txn(batch),
             Request::Register => Self::Register,
             Request::Lease(lease) => Self::Lease(lease),
-            Request::Watch { from, wait_ms, max_bytes, start, end } => {
-                let with_previous = false;
-                let has_begun = false;
-                Self::Watch(WatchCommand {
-                    from,
-                    wait_ms,
-                    max_bytes,
-                    start,
-                    end,
-                    with_previous,
-                    has_begun,
-                })
-            }
+            Request::Watch { from, wait_ms, max_bytes, start, end } => Self::Watch(WatchCommand {
+                from,
+                wait_ms,
+                max_bytes,
+                start,
+                end,
+                with_previous: false,
+                has_begun: false,
+            }),
             Request::Admin(AdminRequest::Access(change)) => {
                 Self::Change(Box::new(AccessEntry::decode(change.0)))
             }

@@ -8,9 +8,10 @@
 //! | TRACE | [`SlowLog`], [`Explanation`], [`Clients`] |
 //! | MONITOR | [`Monitor`] |
 //!
-//! `proto-spec/status.md` defines the fields. The node writes STATUS, STATS, MEMBERS, and USERS
-//! with the types of this module. [`Engine`] and the types for TRACE and MONITOR have only the
-//! fields that `beachctl` uses, and a test in `server` compares them with what the node writes.
+//! `proto-spec/status.md` and `proto-spec/admin-and-users.md` define the fields. The node writes
+//! STATUS, STATS, MEMBERS, and USERS with the types of this module. [`Engine`] and the types for
+//! TRACE and MONITOR have only the fields that `beachctl` uses, and a test in `server` compares
+//! them with what the node writes.
 //!
 //! A reader may be older or newer than the node, so:
 //! - Unknown fields are ignored. [`Document`] keeps them for output.

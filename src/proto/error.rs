@@ -372,9 +372,5 @@ impl ErrorReply {
 
 /// A message for people, cut at a character to [`MAX_ERROR_MESSAGE_BYTES`].
 pub(super) fn cut_message(message: &str) -> &str {
-    let mut end = message.len().min(MAX_ERROR_MESSAGE_BYTES);
-    while !message.is_char_boundary(end) {
-        end -= 1;
-    }
-    &message[..end]
+    &message[..message.floor_char_boundary(MAX_ERROR_MESSAGE_BYTES)]
 }

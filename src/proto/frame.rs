@@ -87,58 +87,32 @@ pub enum Decoded<'a> {
 /// Why the input is not a valid frame. The start of the next frame is then unknown, so the server
 /// replies with the error and closes the connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum FrameError {
     /// The length is shorter than a header.
     #[error("frame length {length} is below the header's {HEADER_BYTES}")]
-    TooShort {
-        /// The length found.
-        length: u32,
-    },
+    TooShort { length: u32 },
     /// The length is over [`MAX_FRAME_BYTES`].
     #[error("frame length {length} is above the limit {MAX_FRAME_BYTES}")]
-    TooLarge {
-        /// The length found.
-        length: u32,
-    },
+    TooLarge { length: u32 },
     /// A version this code does not speak.
     #[error(
         "frame version {found} is not supported, this server speaks version {PROTOCOL_VERSION}"
     )]
-    /// The protocol version is not supported.
-    BadVersion {
-        /// The version found.
-        found: u8,
-        /// The request id in the header.
-        request_id: u64,
-    },
+    BadVersion { found: u8, request_id: u64 },
     /// Flag bits this version does not know.
     #[error("unknown frame flags {found:#06x}, known are {KNOWN_FLAGS:#06x}")]
-    UnknownFlags {
-        /// The flags found.
-        found: u16,
-        /// The request id in the header.
-        request_id: u64,
-    },
+    UnknownFlags { found: u16, request_id: u64 },
     /// The checksum does not match.
     #[error(
         "frame CRC32C mismatch: the header has {found:#010x}, the computed one is {computed:#010x}"
     )]
-    BadCrc {
-        /// The checksum in the frame.
-        found: u32,
-        /// The checksum of its bytes.
-        computed: u32,
-        /// The request id in the header.
-        request_id: u64,
-    },
+    BadCrc { found: u32, computed: u32, request_id: u64 },
     /// [`FLAG_NO_CRC`] where it is not allowed, or with a checksum that is not zero.
     #[error(
         "a frame without a checksum is accepted only on loopback, and its checksum field must be 0"
     )]
-    NoCrcNotAllowed {
-        /// The request id in the header.
-        request_id: u64,
-    },
+    NoCrcNotAllowed { request_id: u64 },
 }
 
 impl FrameError {

@@ -1,40 +1,10 @@
 //! Inline commands: one line of text each, typed into netcat, and one text reply each, in order.
 //!
 //! ```text
-//! PING                          PONG
-//! GET key                       VALUE value seq=N   |  NOT_FOUND
-//! GET key STALE                 the same, and applied_index=N age_ms=N
-//! MGET key…                     VALUE value seq=N  |  NOT_FOUND, a line for each key,
-//!                               then END count=N snapshot=N
-//! PUT key value [IF…]           OK seq=N index=N
-//! DEL key [IF…]                 OK seq=N index=N
-//! DELRANGE start end            OK seq=N index=N
-//! SCAN [prefix* | start [end]] [LIMIT n] [REVERSE]
-//!                               ENTRY key value seq=N …
-//!                               then END count=N snapshot=N [more=key | hint=text]
-//! TXN if key = value; put key value; else; get key
-//!                               a line for each executed operation,
-//!                               then END then|else seq=N (`inline/txn.rs`)
-//! WATCH key | prefix* | start end [FROM n]
-//!                               a line for each change,
-//!                               then END count=N next=N (`inline/watch.rs`)
-//! PUT key value LEASE id        as TXN; the key is deleted when the lease ends
-//! LEASE GRANT ttl | RENEW id… | GET id | LIST [AFTER id]
-//!                               a line for each lease, then END count=N seq=N (`inline/lease.rs`)
-//! LEASE REVOKE id               OK seq=N index=N
-//! STATUS | STATS | MEMBERS      a JSON document on one line
-//! REGIONS                       the same
-//! AUTH user token               OK; HEX does not show the token
-//! HELP [command]                what may be typed, or one command with an example, then END
-//! HEX ON | OFF                  OK hex=on; then each command and its reply come as frames too,
-//!                               in lines that begin with `#`
-//! QUIT                          BYE, and the connection is closed
+//! PUT tide low IFABSENT         OK seq=N index=N
+//! GET tide                      VALUE low seq=N
 //! anything that fails           ERR CODE effect=… [retry_after_ms=N] message
 //! ```
-//!
-//! `IF…` is a condition on the key: `IFABSENT`, `IFEXISTS`, or `IFSEQ n`, with the `seq` that GET
-//! showed. When it does not hold, the answer is `ERR CONDITION_FAILED` with `present=N` (0: the key
-//! is absent).
 //!
 //! Commands and `LIMIT` may be in any case; tokens are as in [`super::text`]. A PUT becomes the
 //! same one-operation batch that a binary PUT carries. Normative: `proto-spec/text-protocol.md`.
@@ -90,65 +60,42 @@ pub enum InlineCommand {
 
 /// A request that owns its bytes, because escapes are resolved.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the fields are those of `Request`")]
 pub enum InlineRequest {
-    /// PING.
     Ping,
-    /// GET.
     Get {
-        /// The key.
         key: Vec<u8>,
     },
-    /// GET key STALE.
     StaleGet {
-        /// The key.
         key: Vec<u8>,
     },
-    /// MGET.
     MultiGet(KeyList),
     /// PUT, DEL, DELRANGE, or TXN.
     Write {
-        /// `Put`, `Delete`, `Write`, or `Txn`.
         opcode: Opcode,
-        /// Exactly one operation.
         batch: WriteBatch,
     },
-    /// SCAN.
     Scan {
-        /// The first key; empty = the first of all.
         start: Vec<u8>,
-        /// The first key past the range; empty = no end.
         end: Vec<u8>,
-        /// Most entries.
         limit: u32,
-        /// From the last key on.
         reverse: bool,
     },
-    /// WATCH.
     Watch {
-        /// The first sequence number; 0 = the next one.
         from: SequenceNumber,
-        /// The first key; empty = the first of all.
         start: Vec<u8>,
-        /// The first key past the range; empty = no end.
         end: Vec<u8>,
     },
     /// LEASE, except for RENEW.
     Lease(LeaseRequest<'static>),
     /// LEASE RENEW, with the ids as a frame has them.
     Renew(Vec<[u8; 8]>),
-    /// STATUS.
     Status,
-    /// STATS.
     Stats,
-    /// MEMBERS.
     Members,
-    /// REGIONS.
     Regions,
-    /// AUTH.
     Auth {
-        /// Who.
         user: String,
-        /// His token.
         token: UserToken,
     },
 }
@@ -158,6 +105,7 @@ pub const BYE: &str = "BYE\n";
 
 /// Why a line is not a command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum InlineError {
     /// Quotes or escapes.
     #[error(transparent)]
@@ -165,7 +113,6 @@ pub enum InlineError {
     /// The first word.
     #[error("unknown command {word}; {}", advice(*.meant))]
     UnknownCommand {
-        /// The word, quoted and cut.
         word: String,
         /// The command that it may stand for.
         meant: Option<&'static str>,
@@ -173,19 +120,13 @@ pub enum InlineError {
     /// The command has wrong arguments.
     #[error("usage: {usage}{}", quotes(*.many))]
     Usage {
-        /// How it is typed.
         usage: &'static str,
         /// There are too many words, perhaps because quotes are missing.
         many: bool,
     },
     /// An option of `beachctl` among the words.
     #[error("usage: {usage}; {option} is an option of beachctl")]
-    Option {
-        /// How it is typed.
-        usage: &'static str,
-        /// The option.
-        option: &'static str,
-    },
+    Option { usage: &'static str, option: &'static str },
     /// `LIMIT` without a good number.
     #[error("LIMIT takes a number from 1 to {MAX_SCAN_ENTRIES}")]
     BadLimit,
@@ -263,25 +204,21 @@ fn parse_command(command: &Token, args: &[Token]) -> Result<InlineCommand, Inlin
         b"HELP" => return parse_help(args),
         b"HEX" => return parse_hex(args),
         b"QUIT" | b"EXIT" => return Ok(InlineCommand::Quit),
-        _ => {
-            let shown = command.excerpt();
-            let meant = help::meant(&String::from_utf8_lossy(shown));
-            return Err(InlineError::UnknownCommand { word: text::quote(shown), meant });
-        }
+        _ => return Err(unknown_command(command)),
     };
     Ok(InlineCommand::Request(request))
 }
 
+fn unknown_command(word: &Token) -> InlineError {
+    let meant = help::meant(&String::from_utf8_lossy(word.excerpt()));
+    InlineError::UnknownCommand { word: text::quote(word.excerpt()), meant }
+}
+
 fn parse_help(args: &[Token]) -> Result<InlineCommand, InlineError> {
     let Some(word) = args.first() else { return Ok(InlineCommand::Help(None)) };
-    let name = String::from_utf8_lossy(word.excerpt());
-    match topic(&name) {
-        Some(topic) => Ok(InlineCommand::Help(Some(topic))),
-        None => {
-            let meant = help::meant(&name);
-            Err(InlineError::UnknownCommand { word: text::quote(name.as_bytes()), meant })
-        }
-    }
+    let topic =
+        topic(&String::from_utf8_lossy(word.excerpt())).ok_or_else(|| unknown_command(word))?;
+    Ok(InlineCommand::Help(Some(topic)))
 }
 
 fn parse_hex(args: &[Token]) -> Result<InlineCommand, InlineError> {
@@ -533,23 +470,13 @@ fn render_line(out: &mut Vec<u8>, response: &Response) {
             // Raw line ends cannot occur inside a JSON string, so they are only layout.
             out.extend(json.bytes().map(|b| if matches!(b, b'\n' | b'\r') { b' ' } else { b }));
         }
-        // No text command asks for it.
-        Response::Trace(document) => {
-            out.extend_from_slice(format!("TRACE of {} bytes", document.len()).as_bytes());
-        }
-        Response::LoggedIn => out.extend_from_slice(b"OK"),
-        Response::Monitor(json) | Response::Users(json) => out.extend_from_slice(json.as_bytes()),
-        // No text command asks for it; a person has no retries to number.
-        Response::Registered(session) => {
-            out.extend_from_slice(format!("REGISTERED client_id={}", session.client_id).as_bytes());
-        }
-        Response::Hello(hello) => out.extend_from_slice(
-            format!(
-                "HELLO version={} node={} server={}",
-                hello.version, hello.node_id, hello.server
-            )
-            .as_bytes(),
-        ),
+        // Of these, only LoggedIn answers a text command.
+        Response::LoggedIn
+        | Response::Trace(_)
+        | Response::Monitor(_)
+        | Response::Users(_)
+        | Response::Registered(_)
+        | Response::Hello(_) => out.extend_from_slice(b"OK"),
         Response::Detailed { answer, .. } => render_line(out, answer),
         Response::Stale { staleness, answer } => {
             render_line(out, answer);

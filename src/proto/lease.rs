@@ -3,10 +3,9 @@
 //! Their fields: `layout/client.rs`. What a lease is: [`beachdb_base::lease`].
 
 use super::Opcode;
-use super::body::{BodyError, Fault, Reader, put_u64s};
+use super::body::{BodyError, Reader, RequestReader, bad, put_u32s, put_u64s};
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
 use beachdb_base::{LeaseId, SequenceNumber};
-use byteorder::{BigEndian, ByteOrder};
 use bytes::Bytes;
 use std::fmt;
 
@@ -108,45 +107,40 @@ impl<'a> LeaseRequest<'a> {
             Self::Grant { id, ttl_ms } => put_u64s(out, [id.0, ttl_ms]),
             Self::Revoke(id) | Self::List { after: id } => put_u64s(out, [id.0]),
             Self::Renew(ids) => {
-                out.extend_from_slice(&(ids.0.len() as u32).to_be_bytes());
-                out.extend_from_slice(&[0; 4]);
+                put_u32s(out, [ids.0.len() as u32, 0]);
                 out.extend_from_slice(ids.0.as_flattened());
             }
             Self::Get { id, with_keys } => put_u64s(out, [id.0, with_keys.into()]),
         }
     }
 
-    pub(super) fn decode(opcode: Opcode, body: &'a [u8]) -> Result<Self, Fault> {
-        let number = |word: &[u8; 8]| u64::from_be_bytes(*word);
-        let bad_length = |expected| Err(("body length", 0, expected, body.len()));
-        let (words, rest) = body.as_chunks::<8>();
-        match (opcode, words) {
-            _ if !rest.is_empty() => bad_length("a multiple of 8"),
-            (Opcode::LeaseGrant, [id, ttl]) => match number(ttl) {
-                ttl_ms @ ..=MAX_LEASE_TTL_MS => Ok(Self::Grant { id: LeaseId(number(id)), ttl_ms }),
-                ttl_ms => Err(("TTL", 8, "at most 9000000000000 ms", ttl_ms as usize)),
-            },
-            (Opcode::LeaseGet, [id, flags]) => match number(flags) {
-                flags @ ..=1 => Ok(Self::Get { id: LeaseId(number(id)), with_keys: flags == 1 }),
-                flags => Err(("flags", 8, "bit 0 (with keys)", flags as usize)),
-            },
-            (Opcode::LeaseGrant | Opcode::LeaseGet, _) => bad_length("16"),
-            (Opcode::LeaseRevoke, [id]) => Ok(Self::Revoke(LeaseId(number(id)))),
-            (Opcode::LeaseList, [after]) => Ok(Self::List { after: LeaseId(number(after)) }),
-            (Opcode::LeaseRenew, [head, ids @ ..]) => {
-                let [count, reserved] = [0, 4].map(|at| BigEndian::read_u32(&head[at..]) as usize);
-                if !(1..=MAX_REQUEST_LEASES).contains(&count) {
-                    Err(("count", 0, "1 to 16384", count))
-                } else if reserved != 0 {
-                    Err(("reserved", 4, "0", reserved))
-                } else if count != ids.len() {
-                    bad_length("8, and 8 for each lease")
-                } else {
-                    Ok(Self::Renew(LeaseIds(ids)))
-                }
-            }
-            (Opcode::LeaseRenew, []) => bad_length("at least 16"),
-            _ => bad_length("8"),
+    pub(super) fn decode(opcode: Opcode, r: &RequestReader<'a>) -> Result<Self, BodyError> {
+        let (words, []) = r.body.as_chunks::<8>() else {
+            return Err(bad("body length", 0, "a multiple of 8", r.body.len()));
+        };
+        if opcode == Opcode::LeaseRenew {
+            r.len_at_least(8, "at least 16")?;
+            let count = r.len32(0, "count", 1..=MAX_REQUEST_LEASES, "1 to 16384")?;
+            r.len32(4, "reserved", 0..=0, "0")?;
+            r.len_is(8 + 8 * count, "8, and 8 for each lease")?;
+            return Ok(Self::Renew(LeaseIds(&words[1..])));
+        }
+        if matches!(opcode, Opcode::LeaseRevoke | Opcode::LeaseList) {
+            r.len_is(8, "8")?;
+            let id = LeaseId(r.u64(0));
+            return Ok(if opcode == Opcode::LeaseList {
+                Self::List { after: id }
+            } else {
+                Self::Revoke(id)
+            });
+        }
+        r.len_is(16, "16")?;
+        let id = LeaseId(r.u64(0));
+        match (opcode, r.u64(8)) {
+            (Opcode::LeaseGrant, ttl_ms @ ..=MAX_LEASE_TTL_MS) => Ok(Self::Grant { id, ttl_ms }),
+            (Opcode::LeaseGrant, ttl_ms) => Err(bad("TTL", 8, "at most 9000000000000 ms", ttl_ms)),
+            (_, flags @ ..=1) => Ok(Self::Get { id, with_keys: flags == 1 }),
+            (_, flags) => Err(bad("flags", 8, "bit 0 (with keys)", flags)),
         }
     }
 }
@@ -160,9 +154,7 @@ impl LeaseReply {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_u64s(out, [self.seq.0]);
-        for count in [self.leases.len(), self.keys.len()] {
-            out.extend_from_slice(&(count as u32).to_be_bytes());
-        }
+        put_u32s(out, [self.leases.len() as u32, self.keys.len() as u32]);
         put_u64s(out, [self.more.into()]);
         for LeaseInfo { id, ttl_ms, remaining_ms } in &self.leases {
             put_u64s(out, [id.0, *ttl_ms, *remaining_ms]);
@@ -178,7 +170,7 @@ impl LeaseReply {
         let seq = r.seq(0, "sequence")?;
         let flags = r.u64(16);
         if flags > 1 {
-            return Err(r.bad("flags", 16, "bit 0 (more)", flags));
+            return Err(bad("flags", 16, "bit 0 (more)", flags));
         }
         let mut reply = Self { seq, more: flags == 1, ..Self::default() };
         let mut at = REPLY_FIXED_BYTES;
@@ -190,10 +182,7 @@ impl LeaseReply {
         }
         for _ in 0..r.u32(12) {
             r.len_at_least(at + 2, "room for each key")?;
-            let len = usize::from(r.u16(at));
-            if !(1..=MAX_KEY_BYTES).contains(&len) {
-                return Err(r.bad("key length", at, "1 to 8192", len as u64));
-            }
+            let len = r.len16(at, "key length", 1..=MAX_KEY_BYTES, "1 to 8192")?;
             at += 2 + len;
             r.len_at_least(at, "room for each key")?;
             reply.keys.push(r.body.slice(at - len..at));

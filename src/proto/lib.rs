@@ -1,27 +1,6 @@
 //! L2: encodes and decodes the client protocol and the protocol between nodes. It has no I/O, no
 //! clock, and no state.
 //!
-//! | module | what |
-//! |---|---|
-//! | [`frame`] | the 24-byte header, length, CRC: where a frame begins and ends |
-//! | [`request`] | frame bodies from the client: [`Request`] |
-//! | [`response`] | frame bodies to the client: [`Response`] |
-//! | [`peer`] | frames between nodes: [`peer::PeerFrame`] |
-//! | [`body`] | bounds-checked reads of a body |
-//! | [`error`] | the error table: [`ErrorCode`], [`Effect`], [`ErrorReply`] |
-//! | [`multi_get`] | the bodies of MULTI_GET |
-//! | [`trace`] | the body of TRACE |
-//! | [`auth`] | the body of AUTH |
-//! | [`monitor`] | the body of MONITOR |
-//! | `watch` | the bodies of WATCH |
-//! | [`lease`] | the bodies of the requests about leases |
-//! | [`regions`] | the reply to REGIONS, and the commands of ADMIN about regions |
-//! | [`documents`] | the JSON of STATUS, STATS, and other replies |
-//! | [`inline`] | text commands typed into netcat, and their text replies |
-//! | `layout` | the fields of every body, as a table |
-//! | [`explain`] | frames in words and as JSON, for people and tests |
-//! | [`text`] | tokens quoted with `\xNN` escapes |
-//!
 //! The node takes the calls of all protocols in one form:
 //!
 //! ```text

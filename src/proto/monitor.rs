@@ -3,9 +3,8 @@
 //! Its fields: `layout/client.rs`. An outcome is a status: 0 = OK, or an error's code; `fffffffe`
 //! is any error, `ffffffff` is any outcome.
 
-use super::body::{Fault, put_u64s};
+use super::body::{BodyError, RequestReader, bad, put_u32s, put_u64s};
 use beachdb_base::limits::MAX_MONITOR_KEY_BYTES;
-use byteorder::{BigEndian, ByteOrder};
 
 const FIXED_BYTES: usize = 24;
 const KEYS: u8 = 1;
@@ -70,37 +69,29 @@ impl<'a> MonitorRequest<'a> {
             Outcome::Status(status) => status,
         };
         put_u64s(out, [self.opcodes]);
-        for word in [self.one_in, self.us_min, outcome] {
-            out.extend_from_slice(&word.to_be_bytes());
-        }
+        put_u32s(out, [self.one_in, self.us_min, outcome]);
         out.extend_from_slice(&[u8::from(self.keys), 0, 0, 0]);
         out.extend_from_slice(self.prefix);
     }
 
-    pub(super) fn decode(body: &'a [u8]) -> Result<Self, Fault> {
-        let Some((fixed, prefix)) = body.split_first_chunk::<FIXED_BYTES>() else {
-            return Err(("body length", 0, "at least 24", body.len()));
-        };
-        let word = |at: usize| BigEndian::read_u32(&fixed[at..]);
-        let one_in = word(8);
-        if one_in == 0 {
-            return Err(("one in", 8, "at least 1", 0));
+    pub(super) fn decode(r: &RequestReader<'a>) -> Result<Self, BodyError> {
+        r.len_at_least(FIXED_BYTES, "at least 24")?;
+        let one_in = r.len32(8, "one in", 1.., "at least 1")? as u32;
+        let flags = r.body[20];
+        if flags & !KEYS != 0 {
+            return Err(bad("flags", 20, "bit 0 (KEYS)", flags));
         }
-        if fixed[20] & !KEYS != 0 {
-            return Err(("flags", 20, "bit 0 (KEYS)", fixed[20].into()));
-        }
-        if let Some(at) = fixed[21..].iter().position(|byte| *byte != 0) {
-            return Err(("reserved", 21 + at, "0", fixed[21 + at].into()));
-        }
+        r.reserved(21..FIXED_BYTES)?;
+        let prefix = &r.body[FIXED_BYTES..];
         if prefix.len() > MAX_MONITOR_KEY_BYTES {
-            return Err(("prefix length", FIXED_BYTES, "at most 64", prefix.len()));
+            return Err(bad("prefix length", FIXED_BYTES, "at most 64", prefix.len()));
         }
-        let outcome = match word(16) {
+        let outcome = match r.u32(16) {
             ANY => Outcome::Any,
             ANY_ERROR => Outcome::AnyError,
             status => Outcome::Status(status),
         };
-        let opcodes = BigEndian::read_u64(fixed);
-        Ok(Self { opcodes, one_in, us_min: word(12), outcome, keys: fixed[20] == KEYS, prefix })
+        let keys = flags == KEYS;
+        Ok(Self { opcodes: r.u64(0), one_in, us_min: r.u32(12), outcome, keys, prefix })
     }
 }

@@ -3,11 +3,11 @@
 //! Their fields: `layout/client.rs`; worked frames: `proto-spec/client.md`. The keys of a request
 //! borrow from the receive buffer, and are checked once: walking them cannot fail.
 
-use super::body::{BodyError, Fault, Reader, padding, put_padded, put_u64s};
+use super::body::{BodyError, Reader, RequestReader, bad, padding, put_padded, put_u32s, put_u64s};
+use super::request::Fault;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_MULTI_GET_KEYS};
-use byteorder::{BigEndian, ByteOrder};
 use bytes::Bytes;
 
 const FIXED_BYTES: usize = 16;
@@ -81,48 +81,33 @@ impl<'a> MultiGetRequest<'a> {
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_u64s(out, [self.snapshot.0]);
-        out.extend_from_slice(&self.len.to_be_bytes());
-        out.extend_from_slice(&[0; 4]);
+        put_u32s(out, [self.len, 0]);
         out.extend_from_slice(self.keys);
     }
 
-    /// Decodes `body`. The caller has already read and checked its snapshot field.
-    pub(super) fn decode(snapshot: SequenceNumber, body: &'a [u8]) -> Result<Self, RequestFault> {
-        let bad = |field, at, expected, found| RequestFault::Body((field, at, expected, found));
-        let Some(keys) = body.get(FIXED_BYTES..) else {
-            return Err(bad("body length", 0, "at least 16", body.len()));
-        };
-        let len = BigEndian::read_u32(&body[8..12]);
-        if len == 0 || len as usize > MAX_MULTI_GET_KEYS {
-            return Err(bad("number of keys", 8, "1 to 1024", len as usize));
-        }
-        if body[12..16] != [0; 4] {
-            return Err(bad("reserved", 12, "0", BigEndian::read_u32(&body[12..16]) as usize));
-        }
-        let request = Self { snapshot, len, keys };
+    pub(super) fn decode(r: &RequestReader<'a>) -> Result<Self, Fault> {
+        r.len_at_least(FIXED_BYTES, "at least 16")?;
+        let snapshot = r.snapshot("snapshot")?;
+        let len = r.len32(8, "number of keys", 1..=MAX_MULTI_GET_KEYS, "1 to 1024")? as u32;
+        r.len32(12, "reserved", 0..=0, "0")?;
+        let end = r.body.len();
         let mut at = FIXED_BYTES;
         for _ in 0..len {
-            let Some(key_len) = body.get(at..at + 2) else {
-                return Err(bad("key length", at, "as many as there are keys", body.len()));
-            };
             let key_at = at + 2;
-            at = key_at + usize::from(BigEndian::read_u16(key_len));
-            let Some(key) = body.get(key_at..at) else {
-                return Err(bad("key", key_at, "as many bytes as its length says", body.len()));
-            };
-            check_key(key).map_err(RequestFault::Key)?;
+            if key_at > end {
+                return Err(bad("key length", at, "as many as there are keys", end).into());
+            }
+            at = key_at + usize::from(r.u16(at));
+            if at > end {
+                return Err(bad("key", key_at, "as many bytes as its length says", end).into());
+            }
+            check_key(&r.body[key_at..at]).map_err(Fault::Key)?;
         }
-        if at != body.len() {
-            return Err(bad("body length", at, "nothing after the keys", body.len()));
+        if at != end {
+            return Err(bad("body length", at, "nothing after the keys", end).into());
         }
-        Ok(request)
+        Ok(Self { snapshot, len, keys: &r.body[FIXED_BYTES..] })
     }
-}
-
-/// Why a body is not a request.
-pub(super) enum RequestFault {
-    Body(Fault),
-    Key(BatchError),
 }
 
 /// The answer to a MULTI_GET.
@@ -138,16 +123,14 @@ pub struct MultiGetReply {
 impl MultiGetReply {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_u64s(out, [self.at.0]);
-        out.extend_from_slice(&(self.values.len() as u32).to_be_bytes());
-        out.extend_from_slice(&[0; 4]);
+        put_u32s(out, [self.values.len() as u32, 0]);
         for found in &self.values {
             let (seq, value) = match found {
                 Some((seq, value)) => (seq.0, &value[..]),
                 None => (0, &[][..]),
             };
             put_u64s(out, [seq]);
-            out.extend_from_slice(&(value.len() as u32).to_be_bytes());
-            out.extend_from_slice(&[0; 4]);
+            put_u32s(out, [value.len() as u32, 0]);
             put_padded(out, value, value.len());
         }
     }
@@ -155,13 +138,11 @@ impl MultiGetReply {
     pub(super) fn decode(r: &Reader<'_>) -> Result<Self, BodyError> {
         r.len_at_least(FIXED_BYTES, "at least 16")?;
         let at = r.seq(0, "sequence")?;
-        let len = r.u32(8);
         r.zero(12, 4, "reserved")?;
         // The number is checked against the bytes that are there before memory is reserved for it.
-        if len as usize > (r.body.len() - FIXED_BYTES) / VALUE_FIXED_BYTES {
-            return Err(r.bad("number of values", 8, "as many as the body holds", len.into()));
-        }
-        let mut values = Vec::with_capacity(len as usize);
+        let room = (r.body.len() - FIXED_BYTES) / VALUE_FIXED_BYTES;
+        let len = r.len32(8, "number of values", ..=room, "as many as the body holds")?;
+        let mut values = Vec::with_capacity(len);
         let mut offset = FIXED_BYTES;
         for _ in 0..len {
             r.len_at_least(offset + VALUE_FIXED_BYTES, "room for each value")?;
@@ -171,15 +152,10 @@ impl MultiGetReply {
             let value_at = offset + VALUE_FIXED_BYTES;
             let left = r.body.len() - value_at;
             if value_len.saturating_add(padding(value_len)) > left {
-                return Err(r.bad("value length", offset + 8, "within the body", value_len as u64));
+                return Err(bad("value length", offset + 8, "within the body", value_len));
             }
             if seq == SequenceNumber::ZERO && value_len > 0 {
-                return Err(r.bad(
-                    "value length",
-                    offset + 8,
-                    "0 without a value",
-                    value_len as u64,
-                ));
+                return Err(bad("value length", offset + 8, "0 without a value", value_len));
             }
             let end = value_at + value_len;
             r.zero(end, padding(value_len), "padding")?;

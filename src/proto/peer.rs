@@ -235,62 +235,31 @@ impl PeerFrame {
 /// Why a frame is not one of a peer. The connection is of no use afterwards: answer
 /// [`PeerError::reply`], then close it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum PeerError {
     /// Its bytes are not one whole frame.
     #[error("expected one whole frame: its length field gives {length} bytes, found {found}")]
-    Frame {
-        /// The bytes there are.
-        found: usize,
-        /// What the header says; 0 when there is none.
-        length: u32,
-    },
+    Frame { found: usize, length: u32 },
     /// A client's frame.
     #[error(
         "{name} (opcode {opcode:#04x}) is a client frame, but this port is for other nodes (proto-spec/peer.md); clients connect to \
          --listen, port 7400 by default"
     )]
-    ClientFrame {
-        /// The opcode's byte.
-        opcode: u8,
-        /// What clients call it.
-        name: String,
-    },
+    ClientFrame { opcode: u8, name: String },
     /// An opcode this version does not know.
     #[error(
         "unknown peer opcode {opcode:#04x}, known are 0x40 (HELLO) to 0x50 (PROPOSE_REPLY), 0xc0, 0xcd, and 0x80 with a status"
     )]
-    UnknownOpcode {
-        /// The opcode's byte.
-        opcode: u8,
-    },
+    UnknownOpcode { opcode: u8 },
     /// A field of the header that should be 0.
     #[error("{name}: {field} at byte {offset} of the header: expected 0, found {found}")]
-    Header {
-        /// The frame.
-        name: &'static str,
-        /// The field.
-        field: &'static str,
-        /// Where it is in the frame.
-        offset: usize,
-        /// The value that was found.
-        found: u64,
-    },
+    Header { name: &'static str, field: &'static str, offset: usize, found: u64 },
     /// The body's bytes are not what the opcode asks for.
     #[error("{name}: {source}")]
-    Body {
-        /// The frame.
-        name: &'static str,
-        /// What is wrong.
-        source: BodyError,
-    },
+    Body { name: &'static str, source: BodyError },
     /// A membership, or a member's address, is not sound.
     #[error("{name}: {source}")]
-    Membership {
-        /// The frame.
-        name: &'static str,
-        /// What is wrong.
-        source: MembershipError,
-    },
+    Membership { name: &'static str, source: MembershipError },
 }
 
 impl PeerError {

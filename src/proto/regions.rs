@@ -1,8 +1,9 @@
 //! The reply to REGIONS, and the commands of ADMIN about regions. Normative:
 //! `proto-spec/regions.md`.
 
-use super::body::Fault;
-use super::text;
+use super::body::{BodyError, bad};
+use super::request::put_admin;
+use super::text::{self, escaped};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::{MAX_REGION, MAX_SPLIT_KEY_BYTES};
 use beachdb_base::region::{KeyRange, Region, RegionMap};
@@ -50,24 +51,24 @@ pub enum RegionRequest<'a> {
 impl<'a> RegionRequest<'a> {
     /// Appends the whole body of ADMIN.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let (kind, number, content) = match *self {
-            Self::Reserve(above) => (RESERVE, above.0, Vec::new()),
-            Self::CheckSplit(key) => (CHECK_SPLIT, 0, key.to_vec()),
+        match *self {
+            Self::Reserve(above) => put_admin(out, RESERVE, above.0, b""),
+            Self::CheckSplit(key) => put_admin(out, CHECK_SPLIT, 0, key),
             Self::Split { key, child, leader } => {
-                (SPLIT, child.0, [&leader.0.to_be_bytes(), key].concat())
+                put_admin(out, SPLIT, child.0, &[&leader.0.to_be_bytes(), key].concat());
             }
-            Self::Host(region) => (HOST, region.0, Vec::new()),
-            Self::Drop(incarnation) => (DROP, incarnation, Vec::new()),
-            Self::Locate(record) => (LOCATE, 0, record.to_vec()),
-        };
-        out.extend_from_slice(&[kind, 0, 0, 0, 0, 0]);
-        out.extend_from_slice(&(content.len() as u16).to_be_bytes());
-        out.extend_from_slice(&number.to_be_bytes());
-        out.extend_from_slice(&content);
+            Self::Host(region) => put_admin(out, HOST, region.0, b""),
+            Self::Drop(incarnation) => put_admin(out, DROP, incarnation, b""),
+            Self::Locate(record) => put_admin(out, LOCATE, 0, record),
+        }
     }
 
     /// Reads the number and the content of ADMIN; `None` if `kind` is not about regions.
-    pub(super) fn decode(kind: u8, number: u64, content: &'a [u8]) -> Result<Option<Self>, Fault> {
+    pub(super) fn decode(
+        kind: u8,
+        number: u64,
+        content: &'a [u8],
+    ) -> Result<Option<Self>, BodyError> {
         let (numbers, expected) = match kind {
             RESERVE => (0..=MAX_REGION, "a region number of at most 256"),
             SPLIT | HOST => (1..=MAX_REGION, "a region number from 1 to 256"),
@@ -76,7 +77,7 @@ impl<'a> RegionRequest<'a> {
             _ => return Ok(None),
         };
         if !numbers.contains(&number) {
-            return Err(("number", 8, expected, number as usize));
+            return Err(bad("number", 8, expected, number));
         }
         Ok(Some(match (kind, content.split_first_chunk()) {
             (CHECK_SPLIT, _) => Self::CheckSplit(split_key(content)?),
@@ -88,14 +89,19 @@ impl<'a> RegionRequest<'a> {
             (RESERVE, _) if content.is_empty() => Self::Reserve(RegionId(number)),
             (HOST, _) if content.is_empty() => Self::Host(RegionId(number)),
             (DROP, _) if content.is_empty() => Self::Drop(number),
-            _ => return Err(("content", CONTENT_AT, "that of this command", content.len())),
+            _ => return Err(bad("content", CONTENT_AT, "that of this command", content.len())),
         }))
     }
 }
 
-fn split_key(key: &[u8]) -> Result<&[u8], Fault> {
+fn split_key(key: &[u8]) -> Result<&[u8], BodyError> {
     if key.is_empty() || key.len() > MAX_SPLIT_KEY_BYTES || key.starts_with(RESERVED_KEY_PREFIX) {
-        return Err(("key", CONTENT_AT, "1 to 1024 bytes, without the reserved prefix", key.len()));
+        return Err(bad(
+            "key",
+            CONTENT_AT,
+            "1 to 1024 bytes, without the reserved prefix",
+            key.len(),
+        ));
     }
     Ok(key)
 }
@@ -141,11 +147,6 @@ impl RegionsReply {
 /// A region's record as JSON. Keys are text with escapes.
 #[must_use]
 pub fn region_json(region: &Region) -> Value {
-    let escaped = |key: &[u8]| {
-        let mut out = Vec::new();
-        text::escape_into(&mut out, key);
-        String::from_utf8_lossy(&out).into_owned()
-    };
     let Region { id, range, epoch, members_at, addresses, leader } = region;
     json!({
         "region": id, "start": escaped(&range.start), "end": escaped(&range.end), "epoch": epoch,

@@ -2,12 +2,12 @@
 //! `proto-spec/client.md`.
 
 use super::auth::AuthRequest;
-use super::body::{Fault, MAX_BOUND_BYTES};
+use super::body::{BodyError, MAX_BOUND_BYTES, RequestReader, bad, put_u16s, put_u32s, put_u64s};
 use super::error::{Effect, ErrorCode, ErrorReply};
 use super::frame::{self, EncodeTooLarge, FrameHeader};
 use super::lease::LeaseRequest;
 use super::monitor::MonitorRequest;
-use super::multi_get::{MultiGetRequest, RequestFault, check_key};
+use super::multi_get::{MultiGetRequest, check_key};
 use super::peer::opcode::PeerOpcode;
 use super::regions::RegionRequest;
 use super::trace::TraceRequest;
@@ -22,7 +22,6 @@ use beachdb_base::limits::{
 };
 use beachdb_base::query::Query;
 use beachdb_base::{NodeId, SequenceNumber};
-use byteorder::{BigEndian, ByteOrder};
 
 /// Longest client name or cluster id in a HELLO.
 pub const MAX_NAME_BYTES: usize = 255;
@@ -286,20 +285,16 @@ impl<'a> ScanRequest<'a> {
     /// the resume key of a reverse scan, whichever is lower.
     #[must_use]
     pub fn end_key(&self) -> Option<Vec<u8>> {
-        let end = self.range_end();
+        let end = match self.range {
+            ScanRange::Range { end: b"", .. } => None,
+            ScanRange::Range { end, .. } => Some(end.to_vec()),
+            ScanRange::Prefix(prefix) => prefix_end(prefix),
+        };
         if !self.reverse || self.resume.is_empty() {
             return end;
         }
         let resume = self.resume.to_vec();
         Some(end.map_or(resume.clone(), |end| end.min(resume)))
-    }
-
-    fn range_end(&self) -> Option<Vec<u8>> {
-        match self.range {
-            ScanRange::Range { end: b"", .. } => None,
-            ScanRange::Range { end, .. } => Some(end.to_vec()),
-            ScanRange::Prefix(prefix) => prefix_end(prefix),
-        }
     }
 
     /// Entries in this page at most, after the server's own limit.
@@ -323,6 +318,7 @@ impl<'a> ScanRequest<'a> {
 
 /// Why a frame's body is not a request.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum RequestError {
     /// An opcode this version does not know.
     #[error(
@@ -330,61 +326,42 @@ pub enum RequestError {
         Opcode::LAST.byte(),
         Opcode::LAST.name()
     )]
-    UnknownOpcode {
-        /// The opcode's byte.
-        opcode: u8,
-    },
+    UnknownOpcode { opcode: u8 },
     /// A frame of a peer.
     #[error(
         "opcode {opcode:#04x} is a frame between nodes (proto-spec/peer.md), but this port is for clients; nodes connect to \
          --peer-listen, port 7401 by default"
     )]
-    PeerFrame {
-        /// The opcode's byte.
-        opcode: u8,
-    },
+    PeerFrame { opcode: u8 },
     /// The body's bytes are not what the opcode asks for.
-    #[error("{}: {field} at body byte {offset}: expected {expected}, found {found}", opcode.name())]
-    Body {
-        /// The request.
-        opcode: Opcode,
-        /// The field.
-        field: &'static str,
-        /// Where it is in the body.
-        offset: usize,
-        /// The expected value.
-        expected: &'static str,
-        /// The value that was found.
-        found: u64,
-    },
+    #[error("{}: {source}", opcode.name())]
+    Body { opcode: Opcode, source: BodyError },
     /// A flag that this opcode cannot have.
     #[error(
         "{}: flags {found:#06x}, but bit 1 (STALE) is for GET, MULTI_GET, SCAN, and TXN, and bit 2 (EXPLAIN) for these and PUT, \
          DELETE, and WRITE; bit 3 (DETAILS) is for GET and WATCH",
         opcode.name()
     )]
-    Flags {
-        /// The request.
-        opcode: Opcode,
-        /// The frame's flags.
-        found: u16,
-    },
+    Flags { opcode: Opcode, found: u16 },
     /// The body is not a batch that a client may send.
     #[error("{}: {source}", opcode.name())]
-    Batch {
-        /// The request.
-        opcode: Opcode,
-        /// What is wrong with the batch.
-        source: BatchError,
-    },
+    Batch { opcode: Opcode, source: BatchError },
     /// A GET of an empty, too long, or reserved key.
     #[error("{}: {source}", opcode.name())]
-    Key {
-        /// The request.
-        opcode: Opcode,
-        /// What is wrong with the key.
-        source: BatchError,
-    },
+    Key { opcode: Opcode, source: BatchError },
+}
+
+/// A [`RequestError`] without its opcode.
+pub(super) enum Fault {
+    Body(BodyError),
+    Batch(BatchError),
+    Key(BatchError),
+}
+
+impl From<BodyError> for Fault {
+    fn from(error: BodyError) -> Self {
+        Self::Body(error)
+    }
 }
 
 impl RequestError {
@@ -440,6 +417,13 @@ impl<'a> Request<'a> {
         }
     }
 
+    pub(crate) const fn is_stale(&self) -> bool {
+        matches!(
+            self,
+            Self::StaleGet { .. } | Self::StaleScan(_) | Self::StaleMultiGet(_) | Self::StaleTxn(_)
+        )
+    }
+
     /// Whether it may have [`frame::FLAG_EXPLAIN`]: it reads or writes keys.
     #[must_use]
     pub const fn may_be_explained(&self) -> bool {
@@ -490,36 +474,40 @@ impl<'a> Request<'a> {
             }
             None => return Err(RequestError::UnknownOpcode { opcode }),
         };
-        let bad = bad_field(opcode);
-        match opcode {
-            Opcode::Put | Opcode::Delete | Opcode::Write => decode_write(opcode, body),
-            Opcode::Txn => decode_txn(body),
-            Opcode::Get => decode_get(body),
-            Opcode::Scan => decode_scan(body).map(Self::Scan),
-            Opcode::MultiGet => decode_multi_get(body).map(Self::MultiGet),
-            Opcode::Hello => decode_hello(body).map(Self::Hello),
-            Opcode::Ping => empty(opcode, body).map(|()| Self::Ping),
-            Opcode::Status => empty(opcode, body).map(|()| Self::Status),
-            Opcode::Stats => empty(opcode, body).map(|()| Self::Stats),
-            Opcode::Register => empty(opcode, body).map(|()| Self::Register),
-            Opcode::Members => empty(opcode, body).map(|()| Self::Members),
-            Opcode::Regions => empty(opcode, body).map(|()| Self::Regions),
-            Opcode::Admin => decode_admin(body).map(Self::Admin),
-            Opcode::Users => empty(opcode, body).map(|()| Self::Users),
-            Opcode::Auth => AuthRequest::decode(body).map(Self::Auth).map_err(bad),
-            Opcode::Trace => TraceRequest::decode(body).map(Self::Trace).map_err(bad),
-            Opcode::Monitor => MonitorRequest::decode(body).map(Self::Monitor).map_err(bad),
-            Opcode::Watch => {
-                let (from, wait_ms, max_bytes, start, end) =
-                    watch::decode_request(body).map_err(bad)?;
-                Ok(Self::Watch { from, wait_ms, max_bytes, start, end })
-            }
+        Self::decode_body(opcode, &RequestReader { body }).map_err(|fault| match fault {
+            Fault::Body(source) => RequestError::Body { opcode, source },
+            Fault::Batch(source) => RequestError::Batch { opcode, source },
+            Fault::Key(source) => RequestError::Key { opcode, source },
+        })
+    }
+
+    fn decode_body(opcode: Opcode, r: &RequestReader<'a>) -> Result<Self, Fault> {
+        let empty = |request| r.len_is(0, "0").map(|()| request);
+        Ok(match opcode {
+            Opcode::Put | Opcode::Delete | Opcode::Write => decode_write(opcode, r.body)?,
+            Opcode::Txn => decode_txn(r.body)?,
+            Opcode::Get => decode_get(r)?,
+            Opcode::Scan => Self::Scan(decode_scan(r)?),
+            Opcode::MultiGet => Self::MultiGet(MultiGetRequest::decode(r)?),
+            Opcode::Hello => Self::Hello(decode_hello(r)?),
+            Opcode::Ping => empty(Self::Ping)?,
+            Opcode::Status => empty(Self::Status)?,
+            Opcode::Stats => empty(Self::Stats)?,
+            Opcode::Register => empty(Self::Register)?,
+            Opcode::Members => empty(Self::Members)?,
+            Opcode::Regions => empty(Self::Regions)?,
+            Opcode::Users => empty(Self::Users)?,
+            Opcode::Admin => Self::Admin(decode_admin(r)?),
+            Opcode::Auth => Self::Auth(AuthRequest::decode(r)?),
+            Opcode::Trace => Self::Trace(TraceRequest::decode(r)?),
+            Opcode::Monitor => Self::Monitor(MonitorRequest::decode(r)?),
+            Opcode::Watch => watch::decode_request(r)?,
             Opcode::LeaseGrant
             | Opcode::LeaseRevoke
             | Opcode::LeaseRenew
             | Opcode::LeaseGet
-            | Opcode::LeaseList => LeaseRequest::decode(opcode, body).map(Self::Lease).map_err(bad),
-        }
+            | Opcode::LeaseList => Self::Lease(LeaseRequest::decode(opcode, r)?),
+        })
     }
 
     /// Appends the request as a frame to `out`. `deadline_ms` 0 asks for the server's default. The
@@ -542,11 +530,7 @@ impl<'a> Request<'a> {
         deadline_ms: u32,
         flags: u16,
     ) -> Result<(), EncodeTooLarge> {
-        let stale = matches!(
-            self,
-            Self::StaleGet { .. } | Self::StaleScan(_) | Self::StaleMultiGet(_) | Self::StaleTxn(_)
-        );
-        let flags = if stale { flags | frame::FLAG_STALE } else { flags };
+        let flags = if self.is_stale() { flags | frame::FLAG_STALE } else { flags };
         let open = frame::begin(out, self.opcode().byte(), flags, request_id, deadline_ms);
         match self {
             Self::Ping
@@ -562,7 +546,11 @@ impl<'a> Request<'a> {
             Self::Monitor(wanted) => wanted.encode(out),
             Self::Lease(lease) => lease.encode(out),
             Self::Watch { from, wait_ms, max_bytes, start, end } => {
-                watch::encode_request(out, (*from, *wait_ms, *max_bytes, start, end));
+                put_u64s(out, [from.0]);
+                put_u32s(out, [*wait_ms, *max_bytes]);
+                put_u16s(out, [0, start.len() as u16, end.len() as u16, 0]);
+                out.extend_from_slice(start);
+                out.extend_from_slice(end);
             }
             Self::Get { key, snapshot } | Self::StaleGet { key, snapshot } => {
                 out.extend_from_slice(&snapshot.0.to_be_bytes());
@@ -579,17 +567,9 @@ impl<'a> Request<'a> {
     }
 }
 
-fn empty(opcode: Opcode, body: &[u8]) -> Result<(), RequestError> {
-    if body.is_empty() {
-        return Ok(());
-    }
-    Err(bad_length(opcode, body, "0"))
-}
-
-fn decode_write(opcode: Opcode, body: &[u8]) -> Result<Request<'_>, RequestError> {
-    let refuse = |source| RequestError::Batch { opcode, source };
-    let batch = BatchRef::parse(body).map_err(refuse)?;
-    batch.check_user().map_err(refuse)?;
+fn decode_write(opcode: Opcode, body: &[u8]) -> Result<Request<'_>, Fault> {
+    let batch = BatchRef::parse(body).map_err(Fault::Batch)?;
+    batch.check_user().map_err(Fault::Batch)?;
     if opcode != Opcode::Write {
         let mut ops = batch.ops();
         let right_kind = matches!(
@@ -598,30 +578,27 @@ fn decode_write(opcode: Opcode, body: &[u8]) -> Result<Request<'_>, RequestError
         );
         if batch.len() != 1 || !right_kind {
             let expected = "exactly one, of the kind that the opcode names (use WRITE for others)";
-            return Err(bad_body(opcode)("operations in the batch", 4, expected, batch.len()));
+            return Err(bad("operations in the batch", 4, expected, batch.len()).into());
         }
     }
     Ok(Request::Write { opcode, batch })
 }
 
-fn decode_txn(body: &[u8]) -> Result<Request<'_>, RequestError> {
-    let opcode = Opcode::Txn;
-    let batch = BatchRef::parse(body).map_err(|source| RequestError::Batch { opcode, source })?;
+fn decode_txn(body: &[u8]) -> Result<Request<'_>, Fault> {
+    let batch = BatchRef::parse(body).map_err(Fault::Batch)?;
     if !batch.is_txn() {
         let expected = "exactly one, a transaction (use WRITE for others)";
-        return Err(bad_body(opcode)("operations in the batch", 4, expected, batch.len()));
+        return Err(bad("operations in the batch", 4, expected, batch.len()).into());
     }
     Ok(Request::Txn(batch))
 }
 
-fn decode_get(body: &[u8]) -> Result<Request<'_>, RequestError> {
-    let opcode = Opcode::Get;
-    let Some((snapshot, key)) = body.split_first_chunk::<8>() else {
-        return Err(bad_length(opcode, body, "a snapshot (8 bytes) and a key"));
-    };
-    let snapshot = snapshot_field(opcode, u64::from_be_bytes(*snapshot))?;
+fn decode_get<'a>(r: &RequestReader<'a>) -> Result<Request<'a>, Fault> {
+    r.len_at_least(8, "a snapshot (8 bytes) and a key")?;
+    let snapshot = r.snapshot("snapshot")?;
+    let key = &r.body[8..];
     match check_key(key) {
-        Err(source) if !is_request(key) => Err(RequestError::Key { opcode, source }),
+        Err(source) if !is_request(key) => Err(Fault::Key(source)),
         _ => Ok(Request::Get { key, snapshot }),
     }
 }
@@ -633,91 +610,43 @@ fn is_request(key: &[u8]) -> bool {
         || Query::of_key(key).is_some()
 }
 
-fn decode_multi_get(body: &[u8]) -> Result<MultiGetRequest<'_>, RequestError> {
-    let opcode = Opcode::MultiGet;
-    let Some((snapshot, _)) = body.split_first_chunk::<8>() else {
-        return Err(bad_length(opcode, body, "at least 16"));
-    };
-    let snapshot = snapshot_field(opcode, u64::from_be_bytes(*snapshot))?;
-    MultiGetRequest::decode(snapshot, body).map_err(|fault| match fault {
-        RequestFault::Key(source) => RequestError::Key { opcode, source },
-        RequestFault::Body(fault) => bad_field(opcode)(fault),
-    })
-}
-
-fn decode_hello(body: &[u8]) -> Result<HelloRequest<'_>, RequestError> {
-    let opcode = Opcode::Hello;
-    let Some((fixed, rest)) = body.split_first_chunk::<HELLO_FIXED_BYTES>() else {
-        return Err(bad_length(opcode, body, "at least 8 bytes"));
-    };
-    let name_len = usize::from(BigEndian::read_u16(&fixed[2..4]));
-    let cluster_len = usize::from(BigEndian::read_u16(&fixed[4..6]));
-    let bad = bad_body(opcode);
-    if name_len > MAX_NAME_BYTES {
-        return Err(bad("name length", 2, "at most 255", name_len));
+fn decode_hello<'a>(r: &RequestReader<'a>) -> Result<HelloRequest<'a>, BodyError> {
+    r.len_at_least(HELLO_FIXED_BYTES, "at least 8 bytes")?;
+    let name_len = r.len16(2, "name length", ..=MAX_NAME_BYTES, "at most 255")?;
+    let cluster_len = r.len16(4, "cluster length", ..=MAX_NAME_BYTES, "at most 255")?;
+    let flags = r.len16(6, "flags", 0..=1, "0 or 1")?;
+    let texts_len = r.body.len() - HELLO_FIXED_BYTES;
+    if texts_len != name_len + cluster_len {
+        return Err(bad("text bytes", 8, "the two lengths added", texts_len));
     }
-    if cluster_len > MAX_NAME_BYTES {
-        return Err(bad("cluster length", 4, "at most 255", cluster_len));
-    }
-    let flags = BigEndian::read_u16(&fixed[6..8]);
-    if flags > 1 {
-        return Err(bad("flags", 6, "0 or 1", flags.into()));
-    }
-    if rest.len() != name_len + cluster_len {
-        return Err(bad("text bytes", 8, "the two lengths added", rest.len()));
-    }
-    let (name, cluster) = rest.split_at(name_len);
-    let text = |bytes, field, offset| {
-        std::str::from_utf8(bytes).map_err(|e| bad(field, offset, "UTF-8", e.valid_up_to()))
-    };
     Ok(HelloRequest {
-        min_version: fixed[0],
-        max_version: fixed[1],
-        name: text(name, "name", 8)?,
-        cluster: text(cluster, "cluster", 8 + name_len)?,
+        min_version: r.body[0],
+        max_version: r.body[1],
+        name: r.text(8, name_len, "name")?,
+        cluster: r.text(8 + name_len, cluster_len, "cluster")?,
         redirect: flags == 1,
     })
 }
 
 fn encode_hello(out: &mut Vec<u8>, hello: &HelloRequest<'_>) {
     out.extend_from_slice(&[hello.min_version, hello.max_version]);
-    out.extend_from_slice(&(hello.name.len() as u16).to_be_bytes());
-    out.extend_from_slice(&(hello.cluster.len() as u16).to_be_bytes());
-    out.extend_from_slice(&u16::from(hello.redirect).to_be_bytes());
+    put_u16s(out, [hello.name.len() as u16, hello.cluster.len() as u16, hello.redirect.into()]);
     out.extend_from_slice(hello.name.as_bytes());
     out.extend_from_slice(hello.cluster.as_bytes());
 }
 
-fn decode_scan(body: &[u8]) -> Result<ScanRequest<'_>, RequestError> {
-    let opcode = Opcode::Scan;
-    let Some((fixed, rest)) = body.split_first_chunk::<SCAN_FIXED_BYTES>() else {
-        return Err(bad_length(opcode, body, "at least 24 bytes"));
-    };
-    let bad = bad_body(opcode);
-    let snapshot = snapshot_field(opcode, BigEndian::read_u64(&fixed[0..8]))?;
-    let flags = BigEndian::read_u16(&fixed[16..18]);
+fn decode_scan<'a>(r: &RequestReader<'a>) -> Result<ScanRequest<'a>, BodyError> {
+    r.len_at_least(SCAN_FIXED_BYTES, "at least 24 bytes")?;
+    let snapshot = r.snapshot("snapshot")?;
+    let flags = r.u16(16);
     if flags & !SCAN_KNOWN_FLAGS != 0 {
-        return Err(bad(
-            "flags",
-            16,
-            "bits 0 (keys only), 1 (prefix), and 2 (reverse)",
-            flags.into(),
-        ));
+        return Err(bad("flags", 16, "bits 0 (keys only), 1 (prefix), and 2 (reverse)", flags));
     }
     let prefix = flags & SCAN_PREFIX != 0;
-    let len = |offset: usize| usize::from(BigEndian::read_u16(&fixed[offset..offset + 2]));
-    let start_len = len(18);
-    let end_len = len(20);
-    let resume_len = len(22);
-    for (field, offset, len) in [
-        ("start length", 18, start_len),
-        ("end length", 20, end_len),
-        ("resume length", 22, resume_len),
-    ] {
-        if len > MAX_BOUND_BYTES {
-            return Err(bad(field, offset, "at most 8193", len));
-        }
-    }
+    let start_len = r.len16(18, "start length", ..=MAX_BOUND_BYTES, "at most 8193")?;
+    let end_len = r.len16(20, "end length", ..=MAX_BOUND_BYTES, "at most 8193")?;
+    let resume_len = r.len16(22, "resume length", ..=MAX_BOUND_BYTES, "at most 8193")?;
+    let rest = &r.body[SCAN_FIXED_BYTES..];
     if prefix && end_len != 0 {
         return Err(bad("end length", 20, "0 with the prefix flag", end_len));
     }
@@ -730,8 +659,8 @@ fn decode_scan(body: &[u8]) -> Result<ScanRequest<'_>, RequestError> {
         range: if prefix { ScanRange::Prefix(start) } else { ScanRange::Range { start, end } },
         resume,
         snapshot,
-        limit: BigEndian::read_u32(&fixed[8..12]),
-        max_bytes: BigEndian::read_u32(&fixed[12..16]),
+        limit: r.u32(8),
+        max_bytes: r.u32(12),
         keys_only: flags & SCAN_KEYS_ONLY != 0,
         reverse: flags & SCAN_REVERSE != 0,
     })
@@ -744,126 +673,83 @@ fn encode_scan(out: &mut Vec<u8>, scan: &ScanRequest<'_>) {
     };
     let flag = |on, flag| if on { flag } else { 0 };
     let flags = prefix | flag(scan.keys_only, SCAN_KEYS_ONLY) | flag(scan.reverse, SCAN_REVERSE);
-    out.extend_from_slice(&scan.snapshot.0.to_be_bytes());
-    out.extend_from_slice(&scan.limit.to_be_bytes());
-    out.extend_from_slice(&scan.max_bytes.to_be_bytes());
-    for word in [flags, start.len() as u16, end.len() as u16, scan.resume.len() as u16] {
-        out.extend_from_slice(&word.to_be_bytes());
-    }
+    put_u64s(out, [scan.snapshot.0]);
+    put_u32s(out, [scan.limit, scan.max_bytes]);
+    put_u16s(out, [flags, start.len() as u16, end.len() as u16, scan.resume.len() as u16]);
     out.extend_from_slice(start);
     out.extend_from_slice(end);
     out.extend_from_slice(scan.resume);
 }
 
-fn decode_admin(body: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
-    let opcode = Opcode::Admin;
-    let Some((fixed, rest)) = body.split_first_chunk::<ADMIN_FIXED_BYTES>() else {
-        return Err(bad_length(opcode, body, "at least 16 bytes"));
+fn decode_admin<'a>(r: &RequestReader<'a>) -> Result<AdminRequest<'a>, BodyError> {
+    r.len_at_least(ADMIN_FIXED_BYTES, "at least 16 bytes")?;
+    let kind = r.body[0];
+    r.reserved(1..6)?;
+    let (lengths, expected) = match kind {
+        ADMIN_ADD | ADMIN_DISCONNECT => (1..=MAX_ADDRESS_BYTES, "1 to 260"),
+        ADMIN_COMPACT => (0..=2 * MAX_KEY_BYTES, "at most two keys of 8192 bytes"),
+        ADMIN_CHECKPOINT => (1..=MAX_CHECKPOINT_PATH_BYTES, "1 to 1024"),
+        ADMIN_ACCESS => (1..=MAX_ACCESS_CHANGE_BYTES, "the bytes of a change of users"),
+        ADMIN_PROMOTE | ADMIN_REMOVE | ADMIN_TRANSFER | ADMIN_VERIFY | ADMIN_TRIM_HISTORY => (
+            0..=0,
+            "0, only an added node has an address, a checkpoint a path, and a compaction keys",
+        ),
+        _ => (0..=usize::MAX, "any"),
     };
-    let bad = bad_body(opcode);
-    let kind = fixed[0];
-    if let Some(at) = fixed[1..6].iter().position(|byte| *byte != 0) {
-        return Err(bad("reserved", 1 + at, "0", fixed[1 + at].into()));
+    let len = r.len16(6, "address length", lengths, expected)?;
+    let content = &r.body[ADMIN_FIXED_BYTES..];
+    if content.len() != len {
+        return Err(bad("address bytes", 16, "as many as the length says", content.len()));
     }
-    let address_len = usize::from(BigEndian::read_u16(&fixed[6..8]));
-    let address_expected = match kind {
-        ADMIN_ADD | ADMIN_DISCONNECT if !(1..=MAX_ADDRESS_BYTES).contains(&address_len) => {
-            Some("1 to 260")
-        }
-        ADMIN_COMPACT if address_len > 2 * MAX_KEY_BYTES => Some("at most two keys of 8192 bytes"),
-        ADMIN_CHECKPOINT if !(1..=MAX_CHECKPOINT_PATH_BYTES).contains(&address_len) => {
-            Some("1 to 1024")
-        }
-        ADMIN_ACCESS if !(1..=MAX_ACCESS_CHANGE_BYTES).contains(&address_len) => {
-            Some("the bytes of a change of users")
-        }
-        ADMIN_PROMOTE | ADMIN_REMOVE | ADMIN_TRANSFER | ADMIN_VERIFY | ADMIN_TRIM_HISTORY
-            if address_len != 0 =>
-        {
-            Some("0, only an added node has an address, a checkpoint a path, and a compaction keys")
-        }
-        _ => None,
-    };
-    if let Some(expected) = address_expected {
-        return Err(bad("address length", 6, expected, address_len));
-    }
-    if rest.len() != address_len {
-        return Err(bad("address bytes", 16, "as many as the length says", rest.len()));
-    }
-    let node = NodeId(BigEndian::read_u64(&fixed[8..16]));
-    if let Some(request) = RegionRequest::decode(kind, node.0, rest).map_err(bad_field(opcode))? {
+
+    let number = r.u64(8);
+    if let Some(request) = RegionRequest::decode(kind, number, content)? {
         return Ok(AdminRequest::Region(request));
     }
-    match kind {
-        ADMIN_CHECKPOINT if node != NodeId::ZERO => {
-            return Err(bad(
-                "node",
-                8,
-                "0, because the node that receives the request makes the checkpoint",
-                1,
-            ));
+    let node = NodeId(number);
+    let text = |field| r.line(ADMIN_FIXED_BYTES, len, field);
+    let address = || match content.iter().position(|byte| !byte.is_ascii_graphic()) {
+        None => text("address"),
+        Some(at) => Err(bad("address", 16 + at, "printable ASCII without spaces", content[at])),
+    };
+    match (kind, number) {
+        (ADMIN_ADD | ADMIN_PROMOTE | ADMIN_REMOVE, 0) => Err(bad("node", 8, "not 0", 0)),
+        (ADMIN_ADD, _) => Ok(AdminRequest::Add { node, peer_address: address()? }),
+        (ADMIN_PROMOTE, _) => Ok(AdminRequest::Promote(node)),
+        (ADMIN_REMOVE, _) => Ok(AdminRequest::Remove(node)),
+        (ADMIN_TRANSFER, _) => Ok(AdminRequest::Transfer((number != 0).then_some(node))),
+        (ADMIN_CHECKPOINT, 0) => Ok(AdminRequest::Checkpoint { dir: text("path")? }),
+        (ADMIN_CHECKPOINT, _) => {
+            let expected = "0, because the node that receives the request makes the checkpoint";
+            Err(bad("node", 8, expected, 1))
         }
-        ADMIN_ADD | ADMIN_PROMOTE | ADMIN_REMOVE if node == NodeId::ZERO => {
-            return Err(bad("node", 8, "not 0", 0));
+        (ADMIN_VERIFY, rate) => Ok(AdminRequest::Verify { rate }),
+        (ADMIN_COMPACT, start_len) => decode_compact(content, start_len),
+        (ADMIN_ACCESS, 0) => Ok(AdminRequest::Access(Secret(content))),
+        (ADMIN_ACCESS, _) => Err(bad("node", 8, "0, because users belong to the whole cluster", 1)),
+        (ADMIN_TRIM_HISTORY, 1..) if number <= SequenceNumber::MAX.0 => {
+            Ok(AdminRequest::TrimHistory(SequenceNumber(number)))
         }
-        ADMIN_ACCESS if node != NodeId::ZERO => {
-            return Err(bad("node", 8, "0, because users belong to the whole cluster", 1));
+        (ADMIN_TRIM_HISTORY, _) => Err(bad("sequence number", 8, "from 1 to 2^56 - 1", number)),
+        (ADMIN_DISCONNECT, BY_ADDRESS) => {
+            Ok(AdminRequest::Disconnect(ClientFilter::Address(address()?)))
         }
-        ADMIN_ACCESS => return Ok(AdminRequest::Access(Secret(rest))),
-        ADMIN_CHECKPOINT => return Ok(AdminRequest::Checkpoint { dir: admin_text("path", rest)? }),
-        ADMIN_DISCONNECT if node.0 == BY_USER => {
-            return Ok(AdminRequest::Disconnect(ClientFilter::User(admin_text("user", rest)?)));
+        (ADMIN_DISCONNECT, BY_USER) => {
+            Ok(AdminRequest::Disconnect(ClientFilter::User(text("user")?)))
         }
-        ADMIN_COMPACT => return decode_compact(rest, node.0),
-        _ => {}
-    }
-    if let Some(at) = rest.iter().position(|byte| !byte.is_ascii_graphic()) {
-        let expected = "printable ASCII without spaces";
-        return Err(bad("address", ADMIN_FIXED_BYTES + at, expected, rest[at].into()));
-    }
-    let peer_address = std::str::from_utf8(rest)
-        .map_err(|e| bad("address", ADMIN_FIXED_BYTES, "UTF-8", e.valid_up_to()))?;
-    match kind {
-        ADMIN_ADD => Ok(AdminRequest::Add { node, peer_address }),
-        ADMIN_PROMOTE => Ok(AdminRequest::Promote(node)),
-        ADMIN_REMOVE => Ok(AdminRequest::Remove(node)),
-        ADMIN_TRANSFER => Ok(AdminRequest::Transfer((node != NodeId::ZERO).then_some(node))),
-        ADMIN_VERIFY => Ok(AdminRequest::Verify { rate: node.0 }),
-        ADMIN_TRIM_HISTORY if (1..=SequenceNumber::MAX.0).contains(&node.0) => {
-            Ok(AdminRequest::TrimHistory(SequenceNumber(node.0)))
-        }
-        ADMIN_TRIM_HISTORY => Err(bad("sequence number", 8, "from 1 to 2^56 - 1", node.0 as usize)),
-        ADMIN_DISCONNECT => match node.0 {
-            BY_ADDRESS => Ok(AdminRequest::Disconnect(ClientFilter::Address(peer_address))),
-            other => Err(bad("filter", 8, "1 (address) or 2 (user)", other as usize)),
-        },
-        other => {
+        (ADMIN_DISCONNECT, _) => Err(bad("filter", 8, "1 (address) or 2 (user)", number)),
+        _ => {
             let expected = "1 (add), 2 (promote), 3 (remove), 4 (transfer), 5 (checkpoint), 6 (verify), 7 (compact), 8 (users), 9 (trim history), 10 (disconnect), or 11 to 16 (regions)";
-            Err(bad("kind", 0, expected, other.into()))
+            Err(bad("kind", 0, expected, kind))
         }
     }
 }
 
-/// The content of an ADMIN request as text without control characters.
-fn admin_text<'a>(field: &'static str, content: &'a [u8]) -> Result<&'a str, RequestError> {
-    let bad = bad_body(Opcode::Admin);
-    let text = std::str::from_utf8(content)
-        .map_err(|e| bad(field, ADMIN_FIXED_BYTES, "UTF-8", e.valid_up_to()))?;
-    match text.char_indices().find(|(_, c)| c.is_control()) {
-        None => Ok(text),
-        Some((at, _)) => {
-            let expected = "text without control characters";
-            Err(bad(field, ADMIN_FIXED_BYTES + at, expected, content[at].into()))
-        }
-    }
-}
-
-fn decode_compact(keys: &[u8], start_len: u64) -> Result<AdminRequest<'_>, RequestError> {
-    let bad = bad_body(Opcode::Admin);
+fn decode_compact(keys: &[u8], start_len: u64) -> Result<AdminRequest<'_>, BodyError> {
     let split = usize::try_from(start_len).ok().and_then(|len| keys.split_at_checked(len));
     let Some((start, end)) = split else {
         let expected = "the length of START, at most that of both keys";
-        return Err(bad("length of START", 8, expected, start_len.min(1 << 32) as usize));
+        return Err(bad("length of START", 8, expected, start_len.min(1 << 32)));
     };
     if let Some(key) = [start, end].into_iter().find(|key| key.len() > MAX_KEY_BYTES) {
         return Err(bad("key", ADMIN_FIXED_BYTES, "a key of at most 8192 bytes", key.len()));
@@ -875,69 +761,29 @@ fn decode_compact(keys: &[u8], start_len: u64) -> Result<AdminRequest<'_>, Reque
 }
 
 fn encode_admin(out: &mut Vec<u8>, admin: &AdminRequest<'_>) {
-    let (kind, node, address) = match *admin {
-        AdminRequest::Compact { start, end } => {
-            out.extend_from_slice(&[ADMIN_COMPACT, 0, 0, 0, 0, 0]);
-            out.extend_from_slice(&((start.len() + end.len()) as u16).to_be_bytes());
-            out.extend_from_slice(&(start.len() as u64).to_be_bytes());
-            out.extend_from_slice(start);
-            out.extend_from_slice(end);
-            return;
-        }
-        AdminRequest::Access(Secret(change)) => {
-            out.extend_from_slice(&[ADMIN_ACCESS, 0, 0, 0, 0, 0]);
-            out.extend_from_slice(&(change.len() as u16).to_be_bytes());
-            out.extend_from_slice(&[0; 8]);
-            out.extend_from_slice(change);
-            return;
-        }
+    let (kind, number, content): (u8, u64, &[u8]) = match *admin {
         AdminRequest::Region(request) => return request.encode(out),
-        AdminRequest::Add { node, peer_address } => (ADMIN_ADD, node, peer_address),
-        AdminRequest::Promote(node) => (ADMIN_PROMOTE, node, ""),
-        AdminRequest::Remove(node) => (ADMIN_REMOVE, node, ""),
-        AdminRequest::Transfer(to) => (ADMIN_TRANSFER, to.unwrap_or(NodeId::ZERO), ""),
-        AdminRequest::Checkpoint { dir } => (ADMIN_CHECKPOINT, NodeId::ZERO, dir),
-        AdminRequest::Verify { rate } => (ADMIN_VERIFY, NodeId(rate), ""),
-        AdminRequest::TrimHistory(floor) => (ADMIN_TRIM_HISTORY, NodeId(floor.0), ""),
-        AdminRequest::Disconnect(ClientFilter::Address(address)) => {
-            (ADMIN_DISCONNECT, NodeId(BY_ADDRESS), address)
+        AdminRequest::Compact { start, end } => {
+            (ADMIN_COMPACT, start.len() as u64, &[start, end].concat())
         }
-        AdminRequest::Disconnect(ClientFilter::User(name)) => {
-            (ADMIN_DISCONNECT, NodeId(BY_USER), name)
-        }
+        AdminRequest::Access(Secret(change)) => (ADMIN_ACCESS, 0, change),
+        AdminRequest::Add { node, peer_address } => (ADMIN_ADD, node.0, peer_address.as_bytes()),
+        AdminRequest::Promote(node) => (ADMIN_PROMOTE, node.0, b""),
+        AdminRequest::Remove(node) => (ADMIN_REMOVE, node.0, b""),
+        AdminRequest::Transfer(to) => (ADMIN_TRANSFER, to.unwrap_or(NodeId::ZERO).0, b""),
+        AdminRequest::Checkpoint { dir } => (ADMIN_CHECKPOINT, 0, dir.as_bytes()),
+        AdminRequest::Verify { rate } => (ADMIN_VERIFY, rate, b""),
+        AdminRequest::TrimHistory(floor) => (ADMIN_TRIM_HISTORY, floor.0, b""),
+        AdminRequest::Disconnect(filter) => match filter {
+            ClientFilter::Address(address) => (ADMIN_DISCONNECT, BY_ADDRESS, address.as_bytes()),
+            ClientFilter::User(name) => (ADMIN_DISCONNECT, BY_USER, name.as_bytes()),
+        },
     };
-    out.extend_from_slice(&[kind, 0, 0, 0, 0, 0]);
-    out.extend_from_slice(&(address.len() as u16).to_be_bytes());
-    out.extend_from_slice(&node.0.to_be_bytes());
-    out.extend_from_slice(address.as_bytes());
+    put_admin(out, kind, number, content);
 }
 
-fn snapshot_field(opcode: Opcode, found: u64) -> Result<SequenceNumber, RequestError> {
-    if found > SequenceNumber::MAX.0 {
-        let expected = "a sequence number below 2^56, or 0";
-        return Err(RequestError::Body { opcode, field: "snapshot", offset: 0, expected, found });
-    }
-    Ok(SequenceNumber(found))
-}
-
-fn bad_length(opcode: Opcode, body: &[u8], expected: &'static str) -> RequestError {
-    bad_body(opcode)("body length", 0, expected, body.len())
-}
-
-fn bad_field(opcode: Opcode) -> impl Fn(Fault) -> RequestError {
-    move |(field, at, expected, found)| bad_body(opcode)(field, at, expected, found)
-}
-
-/// Returns a constructor for body errors, which takes the field, its offset, the expected value,
-/// and the actual value.
-fn bad_body(
-    opcode: Opcode,
-) -> impl Fn(&'static str, usize, &'static str, usize) -> RequestError + Copy {
-    move |field, offset, expected, found: usize| RequestError::Body {
-        opcode,
-        field,
-        offset,
-        expected,
-        found: found as u64,
-    }
+pub(super) fn put_admin(out: &mut Vec<u8>, kind: u8, number: u64, content: &[u8]) {
+    put_u16s(out, [u16::from(kind) << 8, 0, 0, content.len() as u16]);
+    put_u64s(out, [number]);
+    out.extend_from_slice(content);
 }

@@ -1,7 +1,9 @@
 //! Reply bodies, encoded and decoded by hand. Their fields: `layout/client.rs`; worked hex:
 //! `proto-spec/client.md`.
 
-use super::body::{BodyError, MAX_BOUND_BYTES, Reader, padding, put_padded, put_u64s};
+use super::body::{
+    BodyError, MAX_BOUND_BYTES, Reader, bad, padding, put_padded, put_u16s, put_u32s, put_u64s,
+};
 use super::error::{ConditionFailed, Effect, ErrorCode, ErrorReply};
 use super::frame::{self, FLAG_DETAILS, FLAG_EXPLAIN, FLAG_STALE, FrameHeader};
 use super::lease::LeaseReply;
@@ -246,10 +248,9 @@ pub struct ScanEntry {
 /// Why a frame is not a reply to the request.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("reply {opcode:#04x}: {source}")]
+#[expect(missing_docs, reason = "the message describes the fields")]
 pub struct ResponseError {
-    /// The opcode's byte.
     pub opcode: u8,
-    /// What is wrong with its body.
     pub source: BodyError,
 }
 
@@ -323,8 +324,7 @@ impl Response {
                 answer.encode_body(out);
             }
             Self::Detailed { details, answer } => {
-                out.extend_from_slice(&(details.len() as u32).to_be_bytes());
-                out.extend_from_slice(&[0; 4]);
+                put_u32s(out, [details.len() as u32, 0]);
                 out.extend(details.iter().flat_map(|number| number.to_be_bytes()));
                 answer.encode_body(out);
             }
@@ -333,8 +333,7 @@ impl Response {
             }
             Self::Registered(session) => {
                 put_u64s(out, [session.client_id, session.applied.0]);
-                out.extend_from_slice(&session.window.to_be_bytes());
-                out.extend_from_slice(&[0; 4]);
+                put_u32s(out, [session.window, 0]);
             }
             Self::Scan(scan) => encode_scan(out, scan),
             Self::Values(values) => values.encode(out),
@@ -378,7 +377,7 @@ impl Response {
     fn decode_body(header: &FrameHeader, body: &Bytes) -> Result<Self, BodyError> {
         let r = Reader { body };
         if header.flags & FLAG_EXPLAIN != 0 {
-            return Err(r.bad("frame flags", 0, "no EXPLAIN in a reply", header.flags.into()));
+            return Err(bad("frame flags", 0, "no EXPLAIN in a reply", header.flags));
         }
         if header.flags & FLAG_STALE != 0 {
             return decode_stale(header, &r);
@@ -393,10 +392,11 @@ impl Response {
             0 => None,
             _ => Opcode::from_u8(header.opcode & !REPLY_BIT),
         };
+        let document = || r.text(0, body.len(), "document").map(str::to_owned);
         match opcode {
             Some(Opcode::Ping) => r.len_is(0, "0").map(|()| Self::Pong),
             Some(Opcode::Auth) => r.len_is(0, "0").map(|()| Self::LoggedIn),
-            Some(Opcode::Users) => r.text(0, body.len(), "document").map(Self::Users),
+            Some(Opcode::Users) => document().map(Self::Users),
             Some(Opcode::Get) => decode_get(&r),
             Some(
                 Opcode::Put | Opcode::Delete | Opcode::Write | Opcode::Admin | Opcode::LeaseRevoke,
@@ -411,14 +411,14 @@ impl Response {
             Some(Opcode::Scan) => decode_scan(&r).map(Self::Scan),
             Some(Opcode::MultiGet) => MultiGetReply::decode(&r).map(Self::Values),
             Some(Opcode::Hello) => decode_hello(&r).map(Self::Hello),
-            Some(Opcode::Status) => r.text(0, body.len(), "document").map(Self::Status),
-            Some(Opcode::Stats) => r.text(0, body.len(), "document").map(Self::Stats),
-            Some(Opcode::Members) => r.text(0, body.len(), "document").map(Self::Members),
-            Some(Opcode::Regions) => r.text(0, body.len(), "document").map(Self::Regions),
+            Some(Opcode::Status) => document().map(Self::Status),
+            Some(Opcode::Stats) => document().map(Self::Stats),
+            Some(Opcode::Members) => document().map(Self::Members),
+            Some(Opcode::Regions) => document().map(Self::Regions),
             Some(Opcode::Trace) => Ok(Self::Trace(body.clone())),
-            Some(Opcode::Monitor) => r.text(0, body.len(), "document").map(Self::Monitor),
+            Some(Opcode::Monitor) => document().map(Self::Monitor),
             Some(Opcode::Register) => decode_registered(&r).map(Self::Registered),
-            None => Err(r.bad("opcode", 0, "a reply's", header.opcode.into())),
+            None => Err(bad("opcode", 0, "a reply's", header.opcode)),
         }
     }
 }
@@ -428,7 +428,7 @@ fn decode_stale(header: &FrameHeader, r: &Reader<'_>) -> Result<Response, BodyEr
         .map(|opcode| opcode.byte() | REPLY_BIT);
     if header.word != 0 || !reads.contains(&header.opcode) {
         let expected = "flag STALE only on a reply to GET, MULTI_GET, SCAN, or TXN";
-        return Err(r.bad("frame flags", 0, expected, header.flags.into()));
+        return Err(bad("frame flags", 0, expected, header.flags));
     }
     r.len_at_least(STALE_FIXED_BYTES, "at least 16 more with flag STALE")?;
     let applied_index = LogIndex(r.u64(0));
@@ -445,12 +445,12 @@ fn decode_detailed(header: &FrameHeader, r: &Reader<'_>) -> Result<Response, Bod
     let opcodes = [Opcode::Get, Opcode::Watch].map(|opcode| opcode.byte() | REPLY_BIT);
     if header.word != 0 || !opcodes.contains(&header.opcode) {
         let expected = "flag DETAILS only on a reply to GET or WATCH";
-        return Err(r.bad("frame flags", 0, expected, header.flags.into()));
+        return Err(bad("frame flags", 0, expected, header.flags));
     }
     r.len_at_least(8, "at least 8 more with flag DETAILS")?;
     let count = r.u32(0) as usize;
     if count == 0 || count >= r.body.len() / 8 || r.u32(4) != 0 {
-        return Err(r.bad("details", 0, "the number of those in the body, and 0", r.u64(0)));
+        return Err(bad("details", 0, "the number of those in the body, and 0", r.u64(0)));
     }
 
     let end = 8 + 8 * count;
@@ -468,15 +468,12 @@ pub fn encode_connection_error(out: &mut Vec<u8>, request_id: u64, error: &Error
 fn encode_scan(out: &mut Vec<u8>, scan: &ScanReply) {
     let resume = scan.resume.as_deref().unwrap_or_default();
     put_u64s(out, [scan.snapshot.0, scan.applied.0]);
-    out.extend_from_slice(&(scan.entries.len() as u32).to_be_bytes());
-    let flags = if scan.keys_only { SCAN_KEYS_ONLY } else { 0 };
-    out.extend_from_slice(&flags.to_be_bytes());
-    out.extend_from_slice(&(resume.len() as u16).to_be_bytes());
+    put_u32s(out, [scan.entries.len() as u32]);
+    put_u16s(out, [if scan.keys_only { SCAN_KEYS_ONLY } else { 0 }, resume.len() as u16]);
     put_padded(out, resume, resume.len());
     for entry in &scan.entries {
-        out.extend_from_slice(&entry.seq.0.to_be_bytes());
-        out.extend_from_slice(&(entry.key.len() as u32).to_be_bytes());
-        out.extend_from_slice(&(entry.value.len() as u32).to_be_bytes());
+        put_u64s(out, [entry.seq.0]);
+        put_u32s(out, [entry.key.len() as u32, entry.value.len() as u32]);
         out.extend_from_slice(&entry.key);
         put_padded(out, &entry.value, entry.key.len() + entry.value.len());
     }
@@ -500,9 +497,7 @@ fn encode_hello(out: &mut Vec<u8>, h: &HelloReply) {
         out.extend_from_slice(&word.to_be_bytes());
     }
     put_u64s(out, [h.node_id.0]);
-    out.extend_from_slice(&(h.cluster.len() as u16).to_be_bytes());
-    out.extend_from_slice(&(h.server.len() as u16).to_be_bytes());
-    out.extend_from_slice(&[0; 4]);
+    put_u16s(out, [h.cluster.len() as u16, h.server.len() as u16, 0, 0]);
     out.extend_from_slice(h.cluster.as_bytes());
     out.extend_from_slice(h.server.as_bytes());
 }
@@ -525,7 +520,7 @@ fn decode_written(r: &Reader<'_>) -> Result<Response, BodyError> {
     // A batch with only conditions has no operations, so its first sequence number is one more than
     // its last.
     if last_seq.next() < first_seq {
-        return Err(r.bad("last sequence", 16, "at least one below the first", last_seq.0));
+        return Err(bad("last sequence", 16, "at least one below the first", last_seq.0));
     }
     Ok(Response::Written { index: LogIndex(r.u64(0)), first_seq, last_seq })
 }
@@ -533,18 +528,18 @@ fn decode_written(r: &Reader<'_>) -> Result<Response, BodyError> {
 fn decode_txn(r: &Reader<'_>) -> Result<TxnResult, BodyError> {
     let expected = "the result of a transaction";
     TxnResult::decode(r.body).map_err(|e| match e {
-        BatchError::Truncated { offset } => r.bad("body length", 0, expected, offset as u64),
+        BatchError::Truncated { offset } => bad("body length", 0, expected, offset),
         BatchError::TrailingBytes { extra } => {
-            r.bad("body length", r.body.len() - extra, "nothing after the result", extra as u64)
+            bad("body length", r.body.len() - extra, "nothing after the result", extra)
         }
         BatchError::TxnField { field, found, offset } => {
-            r.bad(field, offset, "only known bits", found.into())
+            bad(field, offset, "only known bits", found)
         }
         BatchError::UnknownKind { kind, offset } => {
-            r.bad("result", offset, "that of an operation", kind.into())
+            bad("result", offset, "that of an operation", kind)
         }
-        BatchError::BadLength { offset } => r.bad("number", offset, "a canonical varint", 0),
-        _ => r.bad("result", 0, expected, r.body.len() as u64),
+        BatchError::BadLength { offset } => bad("number", offset, "a canonical varint", 0),
+        _ => bad("result", 0, expected, r.body.len()),
     })
 }
 
@@ -552,13 +547,10 @@ fn decode_registered(r: &Reader<'_>) -> Result<Registered, BodyError> {
     r.len_is(24, "24")?;
     let client_id = r.u64(0);
     let applied = r.seq(8, "applied")?;
-    let window = r.u32(16);
     if client_id == 0 {
-        return Err(r.bad("client id", 0, "not 0", 0));
+        return Err(bad("client id", 0, "not 0", 0));
     }
-    if window == 0 {
-        return Err(r.bad("window", 16, "not 0", 0));
-    }
+    let window = r.len32(16, "window", 1.., "not 0")? as u32;
     r.zero(20, 4, "reserved")?;
     Ok(Registered { client_id, applied, window })
 }
@@ -566,40 +558,36 @@ fn decode_registered(r: &Reader<'_>) -> Result<Registered, BodyError> {
 fn decode_error(r: &Reader<'_>, status: u32) -> Result<ErrorReply, BodyError> {
     r.len_at_least(ERROR_FIXED_BYTES, "at least 8")?;
     let Some(effect) = Effect::from_u8(r.body[4]) else {
-        return Err(r.bad("effect", 4, "0 to 3", r.body[4].into()));
+        return Err(bad("effect", 4, "0 to 3", r.body[4]));
     };
     r.zero(5, 1, "reserved")?;
-    let leader_len = usize::from(r.u16(6));
-    if leader_len > MAX_ADDRESS_BYTES {
-        return Err(r.bad("leader's address length", 6, "at most 260", leader_len as u64));
-    }
-    let message_at = ERROR_FIXED_BYTES + leader_len;
+    let leader_len = r.len16(6, "leader's address length", ..=MAX_ADDRESS_BYTES, "at most 260")?;
+    let mut message_at = ERROR_FIXED_BYTES + leader_len;
     r.len_at_least(message_at, "room for the leader's address")?;
     let address = &r.body[ERROR_FIXED_BYTES..message_at];
     if let Some(at) = address.iter().position(|byte| !byte.is_ascii_graphic()) {
-        let found = address[at].into();
-        return Err(r.bad("leader's address", ERROR_FIXED_BYTES + at, "printable ASCII", found));
+        return Err(bad(
+            "leader's address",
+            ERROR_FIXED_BYTES + at,
+            "printable ASCII",
+            address[at],
+        ));
     }
-    let leader = r.text(ERROR_FIXED_BYTES, leader_len, "leader's address")?;
-    let (condition, message_at) = match ErrorCode::from_u32(status) {
+    let leader = r.text(ERROR_FIXED_BYTES, leader_len, "leader's address")?.to_owned();
+
+    let code = ErrorCode::from_u32(status);
+    let mut error = ErrorReply::new(code.unwrap_or(ErrorCode::Internal), effect, "");
+    match code {
         Some(ErrorCode::ConditionFailed) => {
-            let at = decode_condition_failed(r, message_at)?;
-            (Some(Box::new(at)), message_at + CONDITION_FAILED_BYTES)
+            error.condition = Some(Box::new(decode_condition_failed(r, message_at)?));
+            message_at += CONDITION_FAILED_BYTES;
         }
-        _ => (None, message_at),
-    };
-    let (owner, message_at) = match ErrorCode::from_u32(status) {
-        Some(ErrorCode::Moved) => decode_owner(r, message_at)?,
-        _ => (None, message_at),
-    };
-    let message = r.text(message_at, r.body.len() - message_at, "message")?;
-    let (code, message) = match ErrorCode::from_u32(status) {
-        Some(code) => (code, message),
-        None => {
-            (ErrorCode::Internal, format!("status {status}, unknown to this client: {message}"))
-        }
-    };
-    Ok(ErrorReply { code, effect, retry_after_ms: r.u32(0), leader, condition, owner, message })
+        Some(ErrorCode::Moved) => (error.owner, message_at) = decode_owner(r, message_at)?,
+        Some(_) => {}
+        None => error.message = format!("status {status}, unknown to this client: "),
+    }
+    error.message += r.text(message_at, r.body.len() - message_at, "message")?;
+    Ok(ErrorReply { retry_after_ms: r.u32(0), leader, ..error })
 }
 
 /// The region in `MOVED`, and where it ends.
@@ -609,15 +597,14 @@ fn decode_owner(r: &Reader<'_>, at: usize) -> Result<(Option<Box<Region>>, usize
     r.len_at_least(end, "room for the owner")?;
     let record = Some(&r.body[at + 2..end]).filter(|record| !record.is_empty());
     let owner = record.map(Region::decode).transpose();
-    let owner = owner.map_err(|_| r.bad("owner", at, "a region's record", r.u16(at).into()))?;
+    let owner = owner.map_err(|_| bad("owner", at, "a region's record", r.u16(at)))?;
     Ok((owner.map(Box::new), end))
 }
 
 fn encode_condition_failed(out: &mut Vec<u8>, at: ConditionFailed) {
     let FailedCondition { condition, present } = at.failed;
     put_u64s(out, [at.index.0, at.applied.0, present.unwrap_or(SequenceNumber::ZERO).0]);
-    out.extend_from_slice(&condition.to_be_bytes());
-    out.extend_from_slice(&[0; 4]);
+    put_u32s(out, [condition, 0]);
 }
 
 fn decode_condition_failed(r: &Reader<'_>, at: usize) -> Result<ConditionFailed, BodyError> {
@@ -634,25 +621,20 @@ fn decode_scan(r: &Reader<'_>) -> Result<ScanReply, BodyError> {
     r.len_at_least(SCAN_FIXED_BYTES, "at least 24")?;
     let snapshot = r.seq(0, "snapshot")?;
     let applied = r.seq(8, "applied")?;
-    let count = r.u32(16);
     let flags = r.u16(20);
     if flags & !SCAN_KEYS_ONLY != 0 {
-        return Err(r.bad("flags", 20, "bit 0 (keys only)", flags.into()));
+        return Err(bad("flags", 20, "bit 0 (keys only)", flags));
     }
-    let resume_len = usize::from(r.u16(22));
-    if resume_len > MAX_BOUND_BYTES {
-        return Err(r.bad("resume length", 22, "at most 8193", resume_len as u64));
-    }
+    let resume_len = r.len16(22, "resume length", ..=MAX_BOUND_BYTES, "at most 8193")?;
     let mut at = SCAN_FIXED_BYTES + resume_len;
     r.len_at_least(at + padding(resume_len), "room for the resume key")?;
     r.zero(at, padding(resume_len), "padding")?;
     let resume = (resume_len > 0).then(|| r.body[SCAN_FIXED_BYTES..at].to_vec());
     at += padding(resume_len);
     // The count is checked against the bytes that are there before memory is reserved for it.
-    if count as usize > (r.body.len() - at) / ENTRY_FIXED_BYTES {
-        return Err(r.bad("count", 16, "as many as the body holds", count.into()));
-    }
-    let mut entries = Vec::with_capacity(count as usize);
+    let room = (r.body.len() - at) / ENTRY_FIXED_BYTES;
+    let count = r.len32(16, "count", ..=room, "as many as the body holds")?;
+    let mut entries = Vec::with_capacity(count);
     for _ in 0..count {
         let (entry, next) = decode_entry(r, at)?;
         entries.push(entry);
@@ -671,7 +653,7 @@ fn decode_entry(r: &Reader<'_>, at: usize) -> Result<(ScanEntry, usize), BodyErr
     let left = r.body.len() - key_at;
     let data = key_len.saturating_add(value_len);
     if data.saturating_add(padding(data)) > left {
-        return Err(r.bad("entry length", at + 8, "within the body", data as u64));
+        return Err(bad("entry length", at + 8, "within the body", data));
     }
     let value_at = key_at + key_len;
     let end = value_at + value_len;
@@ -688,7 +670,7 @@ fn decode_hello(r: &Reader<'_>) -> Result<HelloReply, BodyError> {
     let cluster_len = usize::from(r.u16(56));
     let server_len = usize::from(r.u16(58));
     if cluster_len > MAX_NAME_BYTES || server_len > MAX_NAME_BYTES {
-        return Err(r.bad("text length", 56, "at most 255", cluster_len.max(server_len) as u64));
+        return Err(bad("text length", 56, "at most 255", cluster_len.max(server_len)));
     }
     r.len_is(HELLO_FIXED_BYTES + cluster_len + server_len, "64 and the two texts")?;
     Ok(HelloReply {
@@ -705,7 +687,7 @@ fn decode_hello(r: &Reader<'_>) -> Result<HelloReply, BodyError> {
         idle_timeout_ms: r.u32(40),
         snapshot_ttl_ms: r.u32(44),
         node_id: NodeId(r.u64(48)),
-        cluster: r.text(HELLO_FIXED_BYTES, cluster_len, "cluster")?,
-        server: r.text(HELLO_FIXED_BYTES + cluster_len, server_len, "server")?,
+        cluster: r.text(HELLO_FIXED_BYTES, cluster_len, "cluster")?.to_owned(),
+        server: r.text(HELLO_FIXED_BYTES + cluster_len, server_len, "server")?.to_owned(),
     })
 }

@@ -19,29 +19,21 @@ const BLANKS: &[u8] = b" \t";
 
 /// Why text is not tokens.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each offset is that of the byte that the variant names")]
 pub enum TextError {
     /// A backslash that begins no known escape.
     #[error(
         "bad escape at column {}: expected \\xNN, \\\\, \\\", \\', \\n, \\r, or \\t", .offset + 1
     )]
-    BadEscape {
-        /// Where the backslash is.
-        offset: usize,
-    },
+    BadEscape { offset: usize },
     /// A quote that is never closed.
     #[error("the quote opened at column {} is not closed: put a \" where the text ends", .offset + 1)]
-    OpenQuote {
-        /// Where it was opened.
-        offset: usize,
-    },
+    OpenQuote { offset: usize },
     /// A quote in the middle of a token, or something right after a closing quote.
     #[error(
         "unexpected quote or text at column {}: words are separated by spaces, a quote in one is \\\"", .offset + 1
     )]
-    StrayQuote {
-        /// Where it is.
-        offset: usize,
-    },
+    StrayQuote { offset: usize },
 }
 
 impl TextError {

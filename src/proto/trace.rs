@@ -1,7 +1,6 @@
 //! The body of TRACE: a request for a node's diagnostic records. Its fields: `layout/client.rs`.
 
-use super::body::{Fault, put_u64s};
-use byteorder::{BigEndian, ByteOrder};
+use super::body::{BodyError, RequestReader, bad, put_u64s};
 
 const BYTES: usize = 16;
 const EVENTS: u8 = 1;
@@ -46,25 +45,18 @@ impl TraceRequest {
         put_u64s(out, [id]);
     }
 
-    pub(super) fn decode(body: &[u8]) -> Result<Self, Fault> {
-        if body.len() != BYTES {
-            return Err(("body length", 0, "16", body.len()));
-        }
-        if let Some(at) = body[1..8].iter().position(|byte| *byte != 0) {
-            return Err(("reserved", 1 + at, "0", body[1 + at].into()));
-        }
-        match (body[0], BigEndian::read_u64(&body[8..])) {
+    pub(super) fn decode(r: &RequestReader<'_>) -> Result<Self, BodyError> {
+        r.len_is(BYTES, "16")?;
+        r.reserved(1..8)?;
+        match (r.body[0], r.u64(8)) {
             (REQUEST, id) => Ok(Self::Request(id)),
             (EVENTS, 0) => Ok(Self::Events),
             (SLOW, 0) => Ok(Self::Slow),
             (CLIENTS, 0) => Ok(Self::Clients),
-            (EVENTS | SLOW | CLIENTS, id) => Err(("request id", 8, "0 for this kind", id as usize)),
-            (kind, _) => Err((
-                "kind",
-                0,
-                "1 (events), 2 (slow log), 3 (request), or 4 (clients)",
-                kind.into(),
-            )),
+            (EVENTS | SLOW | CLIENTS, id) => Err(bad("request id", 8, "0 for this kind", id)),
+            (kind, _) => {
+                Err(bad("kind", 0, "1 (events), 2 (slow log), 3 (request), or 4 (clients)", kind))
+            }
         }
     }
 }

@@ -2,66 +2,35 @@
 //!
 //! Their fields: `layout/client.rs`. The changes themselves: [`beachdb_base::change`].
 
-use super::body::{BodyError, Fault, MAX_BOUND_BYTES, Reader, put_u64s};
+use super::Request;
+use super::body::{BodyError, MAX_BOUND_BYTES, Reader, RequestReader, bad, put_u32s, put_u64s};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{self, Changes};
-use byteorder::{BigEndian, ByteOrder};
 
 const REQUEST_FIXED_BYTES: usize = 24;
 const REPLY_FIXED_BYTES: usize = 24;
 
-/// The fields of [`Request::Watch`](crate::Request::Watch), in order.
-pub(super) type Fields<'a> = (SequenceNumber, u32, u32, &'a [u8], &'a [u8]);
-
-pub(super) fn encode_request(out: &mut Vec<u8>, fields: Fields<'_>) {
-    let (from, wait_ms, max_bytes, start, end) = fields;
-    put_u64s(out, [from.0]);
-    out.extend_from_slice(&wait_ms.to_be_bytes());
-    out.extend_from_slice(&max_bytes.to_be_bytes());
-    for word in [0, start.len() as u16, end.len() as u16, 0] {
-        out.extend_from_slice(&word.to_be_bytes());
-    }
-    out.extend_from_slice(start);
-    out.extend_from_slice(end);
-}
-
-pub(super) fn decode_request(body: &[u8]) -> Result<Fields<'_>, Fault> {
-    let Some((fixed, keys)) = body.split_first_chunk::<REQUEST_FIXED_BYTES>() else {
-        return Err(("body length", 0, "at least 24", body.len()));
-    };
-    let from = BigEndian::read_u64(&fixed[0..8]);
-    if from > SequenceNumber::MAX.0 {
-        return Err(("from", 0, "a sequence number below 2^56, or 0", from as usize));
-    }
-    let word = |at: usize| usize::from(BigEndian::read_u16(&fixed[at..at + 2]));
-    for at in [16, 22] {
-        if word(at) != 0 {
-            return Err(("reserved", at, "0", word(at)));
-        }
-    }
-    let start_len = word(18);
-    let end_len = word(20);
-    for (field, at, len) in [("start length", 18, start_len), ("end length", 20, end_len)] {
-        if len > MAX_BOUND_BYTES {
-            return Err((field, at, "at most 8193", len));
-        }
-    }
+pub(super) fn decode_request<'a>(r: &RequestReader<'a>) -> Result<Request<'a>, BodyError> {
+    r.len_at_least(REQUEST_FIXED_BYTES, "at least 24")?;
+    let from = r.snapshot("from")?;
+    r.len16(16, "reserved", 0..=0, "0")?;
+    r.len16(22, "reserved", 0..=0, "0")?;
+    let start_len = r.len16(18, "start length", ..=MAX_BOUND_BYTES, "at most 8193")?;
+    let end_len = r.len16(20, "end length", ..=MAX_BOUND_BYTES, "at most 8193")?;
+    let keys = &r.body[REQUEST_FIXED_BYTES..];
     if keys.len() != start_len + end_len {
-        return Err(("key bytes", 24, "the two lengths added", keys.len()));
+        return Err(bad("key bytes", 24, "the two lengths added", keys.len()));
     }
     let (start, end) = keys.split_at(start_len);
     if !end.is_empty() && end <= start {
-        return Err(("end", REQUEST_FIXED_BYTES + start_len, "a key after the start", end_len));
+        return Err(bad("end", REQUEST_FIXED_BYTES + start_len, "a key after the start", end_len));
     }
-    let wait_ms = BigEndian::read_u32(&fixed[8..12]);
-    let max_bytes = BigEndian::read_u32(&fixed[12..16]);
-    Ok((SequenceNumber(from), wait_ms, max_bytes, start, end))
+    Ok(Request::Watch { from, wait_ms: r.u32(8), max_bytes: r.u32(12), start, end })
 }
 
 pub(super) fn encode_reply(out: &mut Vec<u8>, floor: SequenceNumber, found: &Changes) {
     put_u64s(out, [found.through.0, floor.0]);
-    out.extend_from_slice(&(found.changes.len() as u32).to_be_bytes());
-    out.extend_from_slice(&[0; 4]);
+    put_u32s(out, [found.changes.len() as u32, 0]);
     change::encode(&found.changes, out);
 }
 
@@ -72,12 +41,12 @@ pub(super) fn decode_reply(r: &Reader<'_>) -> Result<(SequenceNumber, Changes), 
     let floor = r.seq(8, "floor")?;
     r.zero(20, 4, "reserved")?;
     let changes = change::decode(&r.body.slice(REPLY_FIXED_BYTES..))
-        .map_err(|e| r.bad("change", REPLY_FIXED_BYTES + e.offset, "a valid one", 0))?;
+        .map_err(|e| bad("change", REPLY_FIXED_BYTES + e.offset, "a valid one", 0))?;
     if r.u32(16) as usize != changes.len() {
-        return Err(r.bad("count", 16, "that of the changes in the body", r.u32(16).into()));
+        return Err(bad("count", 16, "that of the changes in the body", r.u32(16)));
     }
     if let Some(last) = changes.last().filter(|last| last.seq > through) {
-        return Err(r.bad("through", 0, "at least that of the last change", last.seq.0));
+        return Err(bad("through", 0, "at least that of the last change", last.seq.0));
     }
     Ok((floor, Changes { changes, through }))
 }
@@ -85,12 +54,15 @@ pub(super) fn decode_reply(r: &Reader<'_>) -> Result<(SequenceNumber, Changes), 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ErrorCode, Opcode, Request};
+    use crate::{ErrorCode, Opcode};
 
     fn request(from: u64, start: &[u8], end: &[u8]) -> Vec<u8> {
-        let mut body = Vec::new();
-        encode_request(&mut body, (SequenceNumber(from), 1, 2, start, end));
-        body
+        let mut frame = Vec::new();
+        let from = SequenceNumber(from);
+        Request::Watch { from, wait_ms: 1, max_bytes: 2, start, end }
+            .encode(&mut frame, 1, 0)
+            .unwrap();
+        frame.split_off(crate::frame::HEADER_BYTES)
     }
 
     #[test]

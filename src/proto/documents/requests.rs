@@ -71,7 +71,7 @@ pub struct Clients {
     pub users: Vec<Load>,
     pub connections: Vec<Connection>,
     pub refused: Vec<Refusal>,
-    /// The limits that clients have hit. It is empty for a node before version 0.4.
+    /// The limits that clients have hit.
     #[serde(default)]
     pub limits: Vec<Refusal>,
 }

@@ -15,7 +15,6 @@ pub struct Stats<E = Engine> {
     pub schema: u32,
     pub engine: E,
     pub requests: Option<RequestCounters>,
-    /// The numbers of replies, by request and then by outcome.
     pub outcomes: BTreeMap<String, BTreeMap<String, u64>>,
     pub queue: QueueStatus,
     pub reads: ReadStats,
@@ -27,7 +26,6 @@ pub struct Stats<E = Engine> {
     pub recent: Option<Recent>,
     /// By the name of the stage.
     pub stages: BTreeMap<String, StageHistogram>,
-    /// The last trace events, oldest first.
     pub events: Vec<Value>,
 }
 
@@ -139,7 +137,6 @@ pub struct Lookups {
 pub struct Recent {
     pub leader_changes: u64,
     pub stood_still: u64,
-    /// The newest comes first.
     #[serde(default)]
     pub syncs: Vec<Option<LogSync>>,
     pub syncing_ms: Option<u64>,
@@ -148,11 +145,8 @@ pub struct Recent {
 /// One sync of the log, in STATS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct LogSync {
-    /// How long it took.
     pub ns: u64,
-    /// How much it wrote.
     pub bytes: u64,
-    /// The time since its end.
     pub age_ms: u64,
 }
 
@@ -167,18 +161,11 @@ pub struct StageHistogram {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ReadStats {
-    /// Gets and scan slices that wait for the disk.
     pub on_disk: u64,
-    /// Scans between two slices.
     pub scans: u64,
-    /// Read snapshots that are pinned for the next page of a scan.
     pub wire_snapshots: u64,
-    /// The oldest of them; `null` when there is none.
     pub oldest_wire_snapshot: Option<u64>,
-    /// Watches that wait for a change, or whose reply is delayed.
     pub watches: u64,
-    /// Replies to watches that were delayed since the start, because their changes had many
-    /// watchers.
     pub delayed_watch_replies: u64,
 }
 
@@ -186,15 +173,10 @@ pub struct ReadStats {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ConditionStats {
-    /// Batches with conditions that were judged.
     pub judged: u64,
-    /// Of those, the ones that were not applied because a condition did not hold.
     pub failed: u64,
-    /// Jobs that read the key of at least one condition.
     pub lookups: u64,
-    /// The keys of conditions in these jobs.
     pub keys: u64,
-    /// Times that apply waited for such a job.
     pub waits: u64,
 }
 
@@ -202,11 +184,8 @@ pub struct ConditionStats {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct LeaseStats {
-    /// Leases that have not ended.
     pub live: u64,
-    /// The limit on them.
     pub max: u64,
-    /// The lease clock in the last applied entry.
     pub clock_ms: u64,
 }
 
@@ -214,21 +193,16 @@ pub struct LeaseStats {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SessionStats {
-    /// Sessions registered and not evicted.
     pub open: u64,
-    /// The limit on sessions. One more evicts the least recently used session.
     pub max: u64,
-    /// Outcomes kept for retries.
     pub outcomes: u64,
 }
 
 /// Counters since start-up, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub struct RequestCounters {
-    /// Requests admitted.
     #[serde(default)]
     pub admitted: u64,
-    /// Requests answered without an error.
     #[serde(default)]
     pub answered_ok: u64,
     /// Requests answered with an error, refusals included.
@@ -236,9 +210,7 @@ pub struct RequestCounters {
     pub answered_error: u64,
     /// Refused because a queue was full or writes stalled.
     pub busy: u64,
-    /// The same by reason.
     pub busy_by_reason: BTreeMap<String, u64>,
-    /// Deadlines passed before admission.
     #[serde(default)]
     pub expired_at_admission: u64,
     /// Deadlines passed in the queue, before propose or before the read.
@@ -247,7 +219,6 @@ pub struct RequestCounters {
     /// Deadlines passed after propose: the write's effect is unknown to its client.
     #[serde(default)]
     pub expired_after_propose: u64,
-    /// Refused because the disk is full.
     #[serde(default)]
     pub no_space: u64,
     /// Requests whose connection was closed before the reply.
@@ -264,10 +235,8 @@ pub struct Tally {
     /// Leader changes that this node observed: to another node, or to the same one in a later term.
     #[serde(default)]
     pub leader_changes: u64,
-    /// Writes that it offered to the log as the leader.
     #[serde(default)]
     pub proposals: u64,
-    /// Bytes of the log groups that it synced.
     #[serde(default)]
     pub log_written_bytes: u64,
     /// Times that the process or the machine paused for half a second or more.

@@ -60,7 +60,6 @@ pub struct Status {
     pub read_fault: Option<String>,
     /// By the name of the stage.
     pub stages: BTreeMap<String, StageSummary>,
-    /// Such as `serving`, `restored`, `conflict`, or `removed`. An older node has none.
     pub state: Option<String>,
     pub health: Option<Health>,
     pub rivals: Vec<RivalStatus>,
@@ -68,10 +67,8 @@ pub struct Status {
     pub space: Option<beachdb_base::usage::Space>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub etcd_flags: bool,
-    /// Absent unless an archive is expected, or an archiver has reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveStatus>,
-    /// Whether the node is meant to stay a learner.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
 }
@@ -82,12 +79,9 @@ pub struct Status {
 pub struct ArchiveStatus {
     pub expected: bool,
     pub late: bool,
-    /// The last archived entry; `None` if no archiver has reported a complete base.
     pub index: Option<u64>,
     pub lag_entries: Option<u64>,
-    /// `None` if no report since the node's start has shown it.
     pub lag_ms: Option<u64>,
-    /// The time since the last report; `None` if there was none since the node's start.
     pub silent_ms: Option<u64>,
 }
 
@@ -95,9 +89,7 @@ pub struct ArchiveStatus {
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct RivalStatus {
-    /// Where its peers reach it.
     pub peer_address: String,
-    /// An older version does not reveal it.
     pub cluster_uid: Option<String>,
 }
 
@@ -105,9 +97,7 @@ pub struct RivalStatus {
 #[derive(Clone, PartialEq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ReplicasStatus {
-    /// The members whose replica differs from this one.
     pub differs_from: Vec<u64>,
-    /// The members that differ from a majority of the voters, perhaps including this node.
     pub outliers: Vec<u64>,
 }
 
@@ -164,29 +154,18 @@ impl Status {
 /// The body of MEMBERS: who belongs to the cluster, as far as this node knows.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub struct MembersStatus {
-    /// 1.
     #[serde(default)]
     pub schema: u32,
-    /// The cluster's name.
     pub cluster: String,
-    /// The cluster's uid, hexadecimal; `null` while the node belongs to none.
     pub cluster_uid: Option<String>,
-    /// The node that answers.
     pub node: u64,
-    /// The leader's number; `null` when none is known.
     pub leader: Option<u64>,
-    /// The current term.
     #[serde(default)]
     pub term: u64,
-    /// The log entry that set these members; 0: they are the initial members.
     pub index: u64,
-    /// Whether that entry is committed. Until then, it may be undone.
     pub committed: bool,
-    /// The node that leadership is being handed to; `null` when it is not.
     pub transfer_target: Option<u64>,
-    /// Who they are, by node number; empty on a node that waits to be added.
     pub members: Vec<MemberStatus>,
-    /// The names of members, and the changes that wait. Older nodes send none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub roster: Vec<RosterEntry>,
 }
@@ -195,11 +174,8 @@ pub struct MembersStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct RosterEntry {
     pub node: u64,
-    /// Empty if it has none.
     pub name: String,
-    /// Where a planned member will listen; empty for a member.
     pub planned_at: String,
-    /// `learner`, `voter`, `initial`, `promote`, or `remove`; `None` if no change waits.
     pub pending: Option<String>,
 }
 
@@ -236,17 +212,11 @@ impl MembersStatus {
 /// A member of the cluster, for STATUS and MEMBERS.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct MemberStatus {
-    /// Its number.
     pub node: u64,
-    /// Its incarnation, hexadecimal.
     pub incarnation: String,
-    /// `voter` or `learner`.
     pub role: String,
-    /// Where its peers reach it.
     pub peer_address: String,
-    /// Where clients reach it.
     pub client_address: String,
-    /// What the leader knows of it; `null` on other nodes, and for the leader itself.
     pub progress: Option<ProgressStatus>,
 }
 
@@ -277,19 +247,14 @@ impl MemberStatus {
 /// What a leader knows of a follower, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct ProgressStatus {
-    /// `probe`, `replicate`, or `snapshot`.
     pub state: String,
     /// Its log equals the leader's up to here.
     pub matched: u64,
-    /// The next entry it is sent.
     #[serde(default)]
     pub next: u64,
-    /// The number of appends in flight to it.
     #[serde(default)]
     pub in_flight: u64,
-    /// Whether it may be promoted.
     pub caught_up: bool,
-    /// Whether it was heard of within an election timeout.
     pub recent: bool,
 }
 
@@ -310,16 +275,13 @@ pub struct Snapshots {
 /// A transfer, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct TransferStatus {
-    /// To which node.
     pub to: u64,
     /// The last entry in the snapshot.
     #[serde(default)]
     pub index: u64,
-    /// Its size.
     pub bytes: u64,
     /// How much of it the receiver has written.
     pub acked: u64,
-    /// Bytes sent in the last second, about.
     #[serde(default)]
     pub bytes_per_s: u64,
 }
@@ -327,14 +289,11 @@ pub struct TransferStatus {
 /// A follower that needs a snapshot and is not being sent one, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct WaitingStatus {
-    /// Which node.
     pub to: u64,
-    /// Transfers to it that failed in a row.
     #[serde(default)]
     pub failures: u32,
     /// Why the last one did; `null`: it waits for its turn.
     pub reason: Option<String>,
-    /// Milliseconds until the next attempt.
     #[serde(default)]
     pub retry_ms: u64,
 }
@@ -343,39 +302,27 @@ pub struct WaitingStatus {
 /// that others dial.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub struct LinkStatus {
-    /// To which node.
     pub node: u64,
-    /// `raft`, or `bulk` for pieces of snapshots.
     pub lane: String,
-    /// The address that is dialed.
     #[serde(default)]
     pub address: String,
-    /// `up`, `greeting`, `connecting`, `resolving`, `waiting` (for the next attempt), or `idle`.
     pub state: String,
-    /// The incarnation that answered, hexadecimal; `null` while it is not up.
     pub incarnation: Option<String>,
-    /// Milliseconds since it came up; `null` while it is not.
     pub connected_ms: Option<u64>,
-    /// Milliseconds since the peer was last heard on it; `null` while it is not up.
     pub last_heard_ms: Option<u64>,
-    /// The last round trip of a PING; `null` before the first one.
     pub round_trip_us: Option<u64>,
-    /// Bytes that the peer has not taken yet.
     pub queued_bytes: u64,
     /// Whether the peer does not keep up: bytes wait for a second, or messages had to be dropped a
     /// moment ago.
     pub slow: bool,
-    /// Messages sent on it since start-up.
     #[serde(default)]
     pub sent: u64,
     /// Messages dropped because too many bytes waited.
     pub dropped: u64,
-    /// Attempts that failed since start-up.
     #[serde(default)]
     pub dials_failed: u64,
     /// Why the last one failed, or the last connection ended; `null` if none did.
     pub last_error: Option<String>,
-    /// Connections that the node has dialed to this one.
     #[serde(default)]
     pub inbound: u64,
 }
@@ -417,13 +364,10 @@ pub struct Settings {
 /// Bytes of data in memory, for STATUS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 pub struct MemoryStatus {
-    /// Requests in the queue.
     #[serde(default)]
     pub queue_bytes: u64,
-    /// Log entries kept for apply and for reading back.
     #[serde(default)]
     pub log_bytes: u64,
-    /// Memtables, frozen ones included.
     pub memtable_bytes: u64,
 }
 
@@ -440,7 +384,6 @@ pub struct HistoryCut {
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Checkpoint {
     pub dir: String,
-    /// `flushing`, `copying`, `done`, or `failed`.
     pub state: String,
     pub error: Option<String>,
     pub applied: Option<u64>,
@@ -467,13 +410,9 @@ pub struct Verify {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct ReceiveStatus {
-    /// The last entry in it.
     pub index: u64,
-    /// Its size.
     pub bytes: u64,
-    /// How much of it is written.
     pub written: u64,
-    /// Bytes written in the last second, about.
     pub bytes_per_s: u64,
 }
 
@@ -486,7 +425,6 @@ pub struct ReplayStatus {
     /// Where the replay ends; `null` until an entry of its leader's own term is known to be
     /// committed.
     pub to_index: Option<u64>,
-    /// Whether it is done.
     pub done: bool,
 }
 
@@ -494,9 +432,7 @@ pub struct ReplayStatus {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct PeerCounters {
-    /// Handed to the network.
     pub sent: u64,
-    /// Taken from the network.
     pub received: u64,
     /// Not for this replica: dropped.
     pub misaddressed: u64,
@@ -514,13 +450,11 @@ pub struct PeerCounters {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SnapshotSendCounters {
-    /// Begun.
     pub started: u64,
     /// Installed by their receiver.
     pub completed: u64,
     /// Given up: silence, a refusal, or an unreadable file.
     pub failed: u64,
-    /// Pieces sent.
     pub chunks: u64,
     /// Bytes in them, those that were sent again included.
     pub bytes: u64,
@@ -532,15 +466,12 @@ pub struct SnapshotSendCounters {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct SnapshotReceiveCounters {
-    /// Begun.
     pub started: u64,
-    /// Installed.
     pub installed: u64,
     /// Refused or failed: no space, a damaged file, an impossible description.
     pub refused: u64,
     /// Replaced by another one, or forgotten.
     pub abandoned: u64,
-    /// Bytes written, over all transfers.
     pub bytes: u64,
     /// Bytes that were received again after a loss.
     pub repeated_bytes: u64,
@@ -551,21 +482,15 @@ pub struct SnapshotReceiveCounters {
 /// The present state of the queue, for STATUS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 pub struct QueueStatus {
-    /// Requests admitted and not finished.
     pub requests: u64,
-    /// Their bytes.
     #[serde(default)]
     pub bytes: u64,
-    /// Limit on requests.
     #[serde(default)]
     pub max_requests: u64,
-    /// Limit on bytes.
     #[serde(default)]
     pub max_bytes: u64,
-    /// Requests that were finished per second, recently.
     #[serde(default)]
     pub served_per_s: u64,
-    /// What BUSY would advise now, in ms.
     #[serde(default)]
     pub retry_after_ms: u32,
 }

@@ -8,7 +8,7 @@ use super::{
     PeerError, PeerFrame, PeerHello, PeerOpcode, PeerPong, PeerWelcome, REFUSAL_BYTES,
     SNAPSHOT_BYTES,
 };
-use crate::body::{BodyError, Reader, padding};
+use crate::body::{BodyError, Reader, bad, padding};
 use crate::error::MAX_ERROR_MESSAGE_BYTES;
 use crate::frame::{FrameHeader, HEADER_BYTES, parse_header};
 use crate::{CONNECTION_OPCODE, Opcode, REPLY_BIT, Response};
@@ -57,21 +57,11 @@ pub fn decode(mut frame: Bytes) -> Result<PeerFrame, PeerError> {
     })
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 enum Fault {
-    Body(BodyError),
-    Membership(MembershipError),
-}
-
-impl From<BodyError> for Fault {
-    fn from(error: BodyError) -> Self {
-        Self::Body(error)
-    }
-}
-
-impl From<MembershipError> for Fault {
-    fn from(error: MembershipError) -> Self {
-        Self::Membership(error)
-    }
+    Body(#[from] BodyError),
+    Membership(#[from] MembershipError),
 }
 
 /// Checks that the unused header fields are 0: the flags, the reserved word, and the term of a
@@ -106,23 +96,20 @@ fn decode_refusal(header: &FrameHeader, body: &Bytes) -> Result<PeerFrame, PeerE
 
 fn decode_hello(r: &Reader<'_>) -> Result<PeerHello, Fault> {
     r.len_at_least(HELLO_BYTES, "at least 56")?;
-    let [min_version, max_version, lane, flags] = [0, 1, 2, 3].map(|at: usize| r.body[at]);
+    let [min_version, max_version, lane] = [0, 1, 2].map(|at: usize| r.body[at]);
     if min_version == 0 || max_version < min_version {
-        let found = u64::from(r.u16(0));
-        return Err(r
-            .bad("versions", 0, "two bytes, the first at least 1 and at most the second", found)
-            .into());
+        let expected = "two bytes, the first at least 1 and at most the second";
+        return Err(bad("versions", 0, expected, r.u16(0)).into());
     }
     let Some(lane) = Lane::from_u8(lane) else {
-        return Err(r.bad("lane", 2, "1 (raft) or 2 (bulk)", lane.into()).into());
+        return Err(bad("lane", 2, "1 (raft) or 2 (bulk)", lane).into());
     };
-    let blank = flag(r, 3, flags, "flags")?;
+    let blank = flag(r, 3, "flags")?;
     let list = r.u32(4);
     if list != 0 && !blank {
-        return Err(r.bad("list", 4, "0 when not blank", list.into()).into());
+        return Err(bad("list", 4, "0 when not blank", list).into());
     }
-    let (replica, texts) = decode_who(r)?;
-    let [cluster, peer_address, client_address, software] = texts;
+    let (replica, [cluster, peer_address, client_address, software]) = decode_who(r)?;
     Ok(PeerHello {
         min_version,
         max_version,
@@ -144,12 +131,11 @@ fn decode_welcome(r: &Reader<'_>) -> Result<PeerWelcome, Fault> {
     r.len_at_least(HELLO_BYTES, "at least 56")?;
     let version = r.body[0];
     if version == 0 {
-        return Err(r.bad("version", 0, "not 0", 0).into());
+        return Err(bad("version", 0, "not 0", 0).into());
     }
-    let blank = flag(r, 1, r.body[1], "flags")?;
+    let blank = flag(r, 1, "flags")?;
     r.zero(2, 6, "reserved")?;
-    let (replica, texts) = decode_who(r)?;
-    let [cluster, peer_address, client_address, software] = texts;
+    let (replica, [cluster, peer_address, client_address, software]) = decode_who(r)?;
     Ok(PeerWelcome {
         version,
         features: r.u64(8),
@@ -168,60 +154,49 @@ fn decode_welcome(r: &Reader<'_>) -> Result<PeerWelcome, Fault> {
 fn decode_who(r: &Reader<'_>) -> Result<(ReplicaId, [String; 4]), Fault> {
     let replica = ReplicaId { node: NodeId(r.u64(16)), incarnation: r.u64(24) };
     if replica.node == NodeId::ZERO {
-        return Err(r.bad("node", 16, "not 0", 0).into());
+        return Err(bad("node", 16, "not 0", 0).into());
     }
+    r.len16(48, "cluster length", ..=MAX_PEER_TEXT_BYTES, "at most 255")?;
+    r.len16(54, "software length", ..=MAX_PEER_TEXT_BYTES, "at most 255")?;
+    r.len16(48, "cluster length", 1.., "not 0")?;
     let lens = [48, 50, 52, 54].map(|at| usize::from(r.u16(at)));
-    for (i, field) in [(0, "cluster length"), (3, "software length")] {
-        if lens[i] > MAX_PEER_TEXT_BYTES {
-            return Err(r.bad(field, 48 + 2 * i, "at most 255", lens[i] as u64).into());
-        }
-    }
-    if lens[0] == 0 {
-        return Err(r.bad("cluster length", 48, "not 0", 0).into());
-    }
     r.len_is(HELLO_BYTES + lens.iter().sum::<usize>(), "56 and the four texts")?;
     let mut at = HELLO_BYTES;
     let mut texts = [const { String::new() }; 4];
     for (i, text) in texts.iter_mut().enumerate() {
         let bytes = &r.body[at..at + lens[i]];
         match i {
-            0 => printable(r, at, bytes, "cluster", b'!')?,
-            3 => printable(r, at, bytes, "software", b' ')?,
+            0 => printable(at, bytes, "cluster", b'!')?,
+            3 => printable(at, bytes, "software", b' ')?,
             _ => membership::check_address(replica.node, bytes)?,
         }
         // ASCII, as was just checked.
-        *text = r.text(at, lens[i], "text")?;
+        *text = r.text(at, lens[i], "text")?.to_owned();
         at += lens[i];
     }
     Ok((replica, texts))
 }
 
-fn printable(
-    r: &Reader<'_>,
-    at: usize,
-    bytes: &[u8],
-    field: &'static str,
-    lowest: u8,
-) -> Result<(), BodyError> {
+fn printable(at: usize, bytes: &[u8], field: &'static str, lowest: u8) -> Result<(), BodyError> {
     match bytes.iter().position(|b| !(lowest..=b'~').contains(b)) {
         None => Ok(()),
-        Some(n) => Err(r.bad(field, at + n, "printable ASCII", bytes[n].into())),
+        Some(n) => Err(bad(field, at + n, "printable ASCII", bytes[n])),
     }
 }
 
 /// Bit 0 of a byte whose other bits are reserved.
-fn flag(r: &Reader<'_>, at: usize, byte: u8, field: &'static str) -> Result<bool, BodyError> {
-    match byte {
+fn flag(r: &Reader<'_>, at: usize, field: &'static str) -> Result<bool, BodyError> {
+    match r.body[at] {
         0 => Ok(false),
         FLAG_BLANK => Ok(true),
-        found => Err(r.bad(field, at, "0 or 1", found.into())),
+        found => Err(bad(field, at, "0 or 1", found)),
     }
 }
 
 /// A row that is 0 or 1 in its first byte.
 fn flag_row(r: &Reader<'_>, at: usize, field: &'static str) -> Result<bool, BodyError> {
     r.zero(at + 1, 7, "reserved")?;
-    flag(r, at, r.body[at], field)
+    flag(r, at, field)
 }
 
 fn decode_body(
@@ -235,10 +210,8 @@ fn decode_body(
     let message = match opcode {
         PeerOpcode::Hello if reply => return decode_welcome(r).map(PeerFrame::Welcome),
         PeerOpcode::Hello => return decode_hello(r).map(PeerFrame::Hello),
+        PeerOpcode::Ping if reply => return Ok(PeerFrame::Pong(decode_pong(r)?)),
         PeerOpcode::Ping => {
-            if reply {
-                return Ok(decode_pong(r).map(PeerFrame::Pong)?);
-            }
             r.len_is(0, "0")?;
             return Ok(PeerFrame::Ping);
         }
@@ -251,7 +224,7 @@ fn decode_body(
             r.len_is(8, "8")?;
             let cluster = ClusterUid(r.u64(0));
             if cluster.is_none() {
-                return Err(r.bad("cluster uid", 0, "not 0", 0).into());
+                return Err(bad("cluster uid", 0, "not 0", 0).into());
             }
             return Ok(PeerFrame::Cluster(cluster));
         }
@@ -305,12 +278,10 @@ fn decode_pong(r: &Reader<'_>) -> Result<PeerPong, BodyError> {
 
 fn decode_append(r: &Reader<'_>) -> Result<Body, BodyError> {
     r.len_at_least(APPEND_BYTES, "at least 48")?;
-    let count = r.u32(40) as usize;
     r.zero(44, 4, "reserved")?;
     // The count is checked against the bytes that are there before memory is reserved for it.
-    if count > MAX_APPEND_ENTRIES || count > (r.body.len() - APPEND_BYTES) / ENTRY_BYTES {
-        return Err(r.bad("count", 40, "as many as the body holds, at most 65536", count as u64));
-    }
+    let most = MAX_APPEND_ENTRIES.min((r.body.len() - APPEND_BYTES) / ENTRY_BYTES);
+    let count = r.len32(40, "count", ..=most, "as many as the body holds, at most 65536")?;
     let mut entries = Vec::with_capacity(count);
     let mut at = APPEND_BYTES;
     for _ in 0..count {
@@ -333,12 +304,10 @@ fn decode_append(r: &Reader<'_>) -> Result<Body, BodyError> {
 
 fn decode_propose(r: &Reader<'_>) -> Result<Body, BodyError> {
     r.len_at_least(PROPOSE_BYTES, "at least 32")?;
-    let count = r.u32(24) as usize;
-    let requires_login = flag(r, 28, r.body[28], "flags")?;
+    let requires_login = flag(r, 28, "flags")?;
     r.zero(29, 3, "reserved")?;
-    if count > MAX_PROPOSED_BATCHES || count > (r.body.len() - PROPOSE_BYTES) / 8 {
-        return Err(r.bad("count", 24, "as many as the body holds, at most 4096", count as u64));
-    }
+    let most = MAX_PROPOSED_BATCHES.min((r.body.len() - PROPOSE_BYTES) / 8);
+    let count = r.len32(24, "count", ..=most, "as many as the body holds, at most 4096")?;
     let mut batches = Vec::with_capacity(count);
     let mut at = PROPOSE_BYTES;
     for _ in 0..count {
@@ -357,27 +326,23 @@ fn decode_propose(r: &Reader<'_>) -> Result<Body, BodyError> {
 fn decode_propose_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
     r.len_at_least(PROPOSE_REPLY_BYTES, "at least 48")?;
     let decided = r.u32(36);
-    let count = r.u32(40) as usize;
     r.zero(44, 4, "reserved")?;
-    if count > MAX_REFUSALS || count > (r.body.len() - PROPOSE_REPLY_BYTES) / REFUSAL_BYTES {
-        return Err(r.bad("count", 40, "as many as the body holds, at most 256", count as u64));
-    }
+    let most = MAX_REFUSALS.min((r.body.len() - PROPOSE_REPLY_BYTES) / REFUSAL_BYTES);
+    let count = r.len32(40, "count", ..=most, "as many as the body holds, at most 256")?;
     let mut refusals: Vec<Refusal> = Vec::with_capacity(count);
     let mut at = PROPOSE_REPLY_BYTES;
     for _ in 0..count {
         r.len_at_least(at + REFUSAL_BYTES, "room for each refusal")?;
-        let [batch, status, retry_after_ms, len] = [0, 4, 8, 12].map(|field| r.u32(at + field));
+        let [batch, status, retry_after_ms] = [0, 4, 8].map(|field| r.u32(at + field));
         if batch >= decided || refusals.last().is_some_and(|last| last.batch >= batch) {
-            return Err(r.bad("batch", at, "ascending, and one of the decided", batch.into()));
+            return Err(bad("batch", at, "ascending, and one of the decided", batch));
         }
         if status == 0 {
-            return Err(r.bad("status", at + 4, "not 0", 0));
+            return Err(bad("status", at + 4, "not 0", 0));
         }
-        if len as usize > MAX_ERROR_MESSAGE_BYTES {
-            return Err(r.bad("message length", at + 12, "at most 1024", len.into()));
-        }
-        let (_, next) = padded(r, at + REFUSAL_BYTES, len as usize, "room for each message")?;
-        let message = r.text(at + REFUSAL_BYTES, len as usize, "message")?;
+        let len = r.len32(at + 12, "message length", ..=MAX_ERROR_MESSAGE_BYTES, "at most 1024")?;
+        let (_, next) = padded(r, at + REFUSAL_BYTES, len, "room for each message")?;
+        let message = r.text(at + REFUSAL_BYTES, len, "message")?.to_owned();
         refusals.push(Refusal { batch, status, retry_after_ms, message });
         at = next;
     }
@@ -395,11 +360,8 @@ fn decode_propose_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
 
 /// The payload after the row with its length at `at`, and where the next field begins.
 fn decode_payload(r: &Reader<'_>, at: usize) -> Result<(Bytes, usize), BodyError> {
-    let len = r.u32(at) as usize;
     r.zero(at + 4, 4, "reserved")?;
-    if len > MAX_BATCH_BYTES {
-        return Err(r.bad("payload length", at, "at most 12582912", len as u64));
-    }
+    let len = r.len32(at, "payload length", ..=MAX_BATCH_BYTES, "at most 12582912")?;
     padded(r, at + 8, len, "room for each payload")
 }
 
@@ -432,7 +394,7 @@ fn decode_append_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
             let conflict = (term, LogIndex(r.u64(40)));
             AppendOutcome::Rejected { prev: LogIndex(r.u64(24)), conflict }
         }
-        other => return Err(r.bad("answer", 16, "1 (accepted) or 2 (rejected)", other.into())),
+        other => return Err(bad("answer", 16, "1 (accepted) or 2 (rejected)", other)),
     };
     Ok(Body::AppendReply(AppendReply {
         session: r.u64(0),
@@ -444,11 +406,8 @@ fn decode_append_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
 
 fn decode_snapshot(r: &Reader<'_>) -> Result<Body, Fault> {
     r.len_at_least(SNAPSHOT_BYTES, "at least 32")?;
-    let membership_len = r.u32(28) as usize;
-    if membership_len > MAX_MEMBERSHIP_BYTES {
-        let found = membership_len as u64;
-        return Err(r.bad("membership length", 28, "that of at most 32 members", found).into());
-    }
+    let membership_len =
+        r.len32(28, "membership length", ..=MAX_MEMBERSHIP_BYTES, "that of at most 32 members")?;
     let (meta, at) = match membership_len {
         0 => (None, SNAPSHOT_BYTES),
         len => decode_meta(r, len).map(|(meta, at)| (Some(Arc::new(meta)), at))?,
@@ -466,13 +425,9 @@ fn decode_snapshot(r: &Reader<'_>) -> Result<Body, Fault> {
 fn decode_meta(r: &Reader<'_>, membership_len: usize) -> Result<(SnapshotMeta, usize), Fault> {
     let at = SNAPSHOT_BYTES;
     r.len_at_least(at + META_BYTES, "room for a description")?;
-    let body_len = r.u32(at + 32) as usize;
     r.zero(at + 36, 4, "reserved")?;
-    if body_len > MAX_SNAPSHOT_BODY_BYTES {
-        return Err(r
-            .bad("description length", at + 32, "at most 8388608", body_len as u64)
-            .into());
-    }
+    let body_len =
+        r.len32(at + 32, "description length", ..=MAX_SNAPSHOT_BODY_BYTES, "at most 8388608")?;
     let (membership, next) = padded(r, at + META_BYTES, membership_len, "room for the membership")?;
     let (body, next) = padded(r, next, body_len, "room for the description")?;
     let meta = SnapshotMeta {
@@ -498,13 +453,13 @@ fn decode_snapshot_reply(r: &Reader<'_>) -> Result<Body, BodyError> {
         3 => {
             let len = r.body.len() - 24;
             if len > MAX_ERROR_MESSAGE_BYTES {
-                return Err(r.bad("reason length", 24, "at most 1024", len as u64));
+                return Err(bad("reason length", 24, "at most 1024", len));
             }
-            SnapshotOutcome::Refused { reason: r.text(24, len, "reason")? }
+            SnapshotOutcome::Refused { reason: r.text(24, len, "reason")?.to_owned() }
         }
         other => {
             let expected = "1 (next), 2 (installed), or 3 (refused)";
-            return Err(r.bad("answer", 16, expected, other.into()));
+            return Err(bad("answer", 16, expected, other));
         }
     };
     Ok(Body::SnapshotReply(SnapshotReply { session: r.u64(0), transfer: r.u64(8), outcome }))

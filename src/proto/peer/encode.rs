@@ -1,7 +1,7 @@
 //! [`PeerFrame`] -> bytes. Each payload is copied once, from where it is into the frame.
 
 use super::{FLAG_BLANK, PEER_PROTOCOL_VERSION, PeerFrame, PeerHello, PeerPong, PeerWelcome};
-use crate::body::{put_padded, put_u64s};
+use crate::body::{put_padded, put_u16s, put_u32s, put_u64s};
 use crate::error::cut_message;
 use crate::frame::{self, EncodeTooLarge};
 use crate::response::encode_connection_error;
@@ -68,9 +68,7 @@ fn put_welcome(out: &mut Vec<u8>, welcome: &PeerWelcome) {
 }
 
 fn put_texts(out: &mut Vec<u8>, texts: [&String; 4]) {
-    for text in texts {
-        out.extend_from_slice(&(text.len() as u16).to_be_bytes());
-    }
+    put_u16s(out, texts.map(|text| text.len() as u16));
     for text in texts {
         out.extend_from_slice(text.as_bytes());
     }
@@ -144,15 +142,8 @@ fn put_message(out: &mut Vec<u8>, message: &Body) {
                 put_payload(out, batch);
             }
         }
-        Body::ProposeReply(ProposalReply {
-            run,
-            number,
-            first,
-            wait_for,
-            pause_ms,
-            decided,
-            refusals,
-        }) => {
+        Body::ProposeReply(reply) => {
+            let ProposalReply { run, number, first, wait_for, pause_ms, decided, refusals } = reply;
             put_u64s(out, [*run, *number, first.0, wait_for.0]);
             put_u32s(out, [*pause_ms, *decided, refusals.len() as u32, 0]);
             for Refusal { batch, status, retry_after_ms, message } in refusals {
@@ -161,12 +152,6 @@ fn put_message(out: &mut Vec<u8>, message: &Body) {
                 put_padded(out, message, message.len());
             }
         }
-    }
-}
-
-fn put_u32s<const N: usize>(out: &mut Vec<u8>, words: [u32; N]) {
-    for word in words {
-        out.extend_from_slice(&word.to_be_bytes());
     }
 }
 
