@@ -271,12 +271,10 @@ pub enum AccessChange {
 /// Why bytes are not a valid access change.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{field}: expected {expected}, found {found}")]
+#[expect(missing_docs, reason = "the message describes the fields")]
 pub struct AccessError {
-    /// The field.
     pub field: &'static str,
-    /// The expected value.
     pub expected: &'static str,
-    /// The value that was found.
     pub found: u64,
 }
 
@@ -442,25 +440,16 @@ impl AccessChange {
             return Err(bad("flags", "those of the kind", flags.into()));
         }
         if !names.contains(&usize::from(name_len)) {
-            return Err(bad(
-                "name length",
-                "1 to 64, or 0 for a change without a user",
-                name_len.into(),
-            ));
+            let expected = "1 to 64, or 0 for a change without a user";
+            return Err(bad("name length", expected, name_len.into()));
         }
         if certificate_len > certificate_max {
-            return Err(bad(
-                "certificate length",
-                "at most 255 for a new user, 0 for other changes",
-                certificate_len,
-            ));
+            let expected = "at most 255 for a new user, 0 for other changes";
+            return Err(bad("certificate length", expected, certificate_len));
         }
         if !grants.contains(&count) {
-            return Err(bad(
-                "number of grants",
-                "at most 64 for a new user, 1 for a grant, 0 for other changes",
-                count,
-            ));
+            let expected = "at most 64 for a new user, 1 for a grant, 0 for other changes";
+            return Err(bad("number of grants", expected, count));
         }
         let user = name(r, name_len.into(), "name")?;
         let has_token = kind == TOKEN || kind == ADD && flags & FLAG_TOKEN != 0;

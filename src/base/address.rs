@@ -34,87 +34,50 @@ pub struct Address<'a> {
 
 /// Why text is not an address, or not a node with its address.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum AddressError {
     /// There is no text.
     #[error("the address is missing; expected HOST:PORT")]
     Empty,
     /// A URL where an address is expected.
     #[error("expected HOST:PORT without a scheme; remove `{scheme}://`")]
-    Scheme {
-        /// What precedes `://`.
-        scheme: String,
-    },
+    Scheme { scheme: String },
     /// A character that no address has.
     #[error("{} after `{before}` is not part of HOST:PORT{}", show_character(*.found), advised(*.found))]
-    Character {
-        /// The character.
-        found: char,
-        /// The text before it.
-        before: String,
-    },
+    Character { found: char, before: String },
     /// The same for the first character.
     #[error("{} is not part of HOST:PORT{}", show_character(*.found), advised(*.found))]
-    FirstCharacter {
-        /// The character.
-        found: char,
-    },
+    FirstCharacter { found: char },
     /// A host without a port.
     #[error("the port is missing after `{host}`; expected HOST:PORT")]
-    NoPort {
-        /// The host.
-        host: String,
-    },
+    NoPort { host: String },
     /// A port without a host.
     #[error("the host is missing before `:{port}`; expected HOST:PORT")]
-    NoHost {
-        /// The port.
-        port: String,
-    },
+    NoHost { port: String },
     /// No number from 0 to 65535.
     #[error("`{port}` is not a port; expected HOST:PORT with a port from 1 to 65535")]
-    Port {
-        /// The text after the last colon.
-        port: String,
-    },
+    Port { port: String },
     /// Port 0 in an address that others connect to.
     #[error("port 0 accepts no connections; name the port where the node listens")]
     PortZero,
     /// Numbers and dots that are no IPv4 address.
     #[error("`{host}` is not an IPv4 address")]
-    Ipv4 {
-        /// The host.
-        host: String,
-    },
+    Ipv4 { host: String },
     /// Brackets or colons around something else than an IPv6 address.
     #[error("`{host}` is not an IPv6 address; expected HOST:PORT, or [IPV6]:PORT")]
-    Ipv6 {
-        /// The host.
-        host: String,
-    },
+    Ipv6 { host: String },
     /// An IPv6 address alone.
     #[error("the port is missing after the IPv6 address; write `[{host}]:PORT`")]
-    Ipv6NoPort {
-        /// The address.
-        host: String,
-    },
+    Ipv6NoPort { host: String },
     /// Longer than a member's address may be.
     #[error("the address has {len} bytes, the limit is {MAX_ADDRESS_BYTES}")]
-    TooLong {
-        /// Its length.
-        len: usize,
-    },
+    TooLong { len: usize },
     /// No `=` between a node's number and its address.
     #[error("`{element}` has no `=`; expected ID=HOST:PEERPORT, like 4=10.0.0.4:7401")]
-    NoNode {
-        /// The text.
-        element: String,
-    },
+    NoNode { element: String },
     /// Something else than a number before the `=`.
     #[error("`{node}` is not a node number; expected 1 or more{}", node.chars().next().map_or(String::new(), advised))]
-    Node {
-        /// The text before the `=`.
-        node: String,
-    },
+    Node { node: String },
 }
 
 fn advised(found: char) -> String {

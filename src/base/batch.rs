@@ -131,144 +131,77 @@ pub mod kind {
 
 /// Why bytes are not a valid batch, or an operation does not fit in one.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum BatchError {
     /// The bytes end before the batch does.
     #[error("batch truncated at byte {offset}")]
-    Truncated {
-        /// Where the missing bytes would begin.
-        offset: usize,
-    },
+    Truncated { offset: usize },
     /// A header field has a value this version does not know.
     #[error("batch header field {field} is {found}, expected {expected}")]
-    Header {
-        /// The field.
-        field: &'static str,
-        /// Its value.
-        found: u64,
-        /// The expected value.
-        expected: u64,
-    },
+    Header { field: &'static str, found: u64, expected: u64 },
     /// The client sequence or session window is not valid.
     #[error(
         "batch of client {client_id} with sequence {client_sequence} and window {window}: {problem}"
     )]
-    Session {
-        /// The client id.
-        client_id: u64,
-        /// The client sequence.
-        client_sequence: u64,
-        /// The session window.
-        window: u16,
-        /// What is wrong.
-        problem: &'static str,
-    },
+    Session { client_id: u64, client_sequence: u64, window: u16, problem: &'static str },
     /// The client sequence is [`MAX_SESSION_WINDOW`] or more ahead of the first write whose outcome
     /// the client still needs.
     #[error(
         "write {client_sequence} of client {client_id} is {window} ahead of the client's first unacknowledged write, \
          the limit is {MAX_SESSION_WINDOW}; wait for replies before sending more"
     )]
-    SessionWindowFull {
-        /// The client id.
-        client_id: u64,
-        /// The client sequence.
-        client_sequence: u64,
-        /// The session window.
-        window: u16,
-    },
+    SessionWindowFull { client_id: u64, client_sequence: u64, window: u16 },
     /// A batch with an internal operation also has another operation, a client id, or conditions.
     #[error(
         "operation kind {kind:#04x} is internal: it must be the only operation of its batch, without a client id and \
          without conditions"
     )]
-    NotAlone {
-        /// The kind byte.
-        kind: u8,
-    },
+    NotAlone { kind: u8 },
     /// A membership over [`MAX_MEMBERSHIP_BYTES`].
     #[error("membership of {len} bytes, the limit is {MAX_MEMBERSHIP_BYTES}")]
-    MembershipTooLarge {
-        /// Its length.
-        len: u64,
-    },
+    MembershipTooLarge { len: u64 },
     /// A change of users over [`MAX_ACCESS_CHANGE_BYTES`].
     #[error("user change of {len} bytes, the limit is {MAX_ACCESS_CHANGE_BYTES}")]
-    AccessChangeTooLarge {
-        /// Its length.
-        len: u64,
-    },
+    AccessChangeTooLarge { len: u64 },
     /// An operation kind this version does not know.
     #[error("unknown operation kind {kind:#04x} at byte {offset}")]
-    UnknownKind {
-        /// The kind byte.
-        kind: u8,
-        /// Where it is.
-        offset: usize,
-    },
+    UnknownKind { kind: u8, offset: usize },
     /// A condition kind this version does not know.
     #[error("unknown condition kind {kind:#04x} at byte {offset}")]
-    UnknownCondition {
-        /// The kind byte.
-        kind: u8,
-        /// Where it is.
-        offset: usize,
-    },
+    UnknownCondition { kind: u8, offset: usize },
     /// A condition on a sequence number that no key can have.
     #[error(
         "condition on sequence number {seq}, expected 1 to 2^56 - 1 (for a key without a value, use the condition \
          that it is absent)"
     )]
-    ConditionSeq {
-        /// The sequence number.
-        seq: u64,
-    },
+    ConditionSeq { seq: u64 },
     /// More than [`MAX_BATCH_CONDITIONS`] conditions, or no condition although the header's flag is
     /// set.
     #[error(
         "{count} conditions, expected 1 to {MAX_BATCH_CONDITIONS}; a batch without conditions does not set the \
         conditions flag"
     )]
-    ConditionCount {
-        /// How many.
-        count: usize,
-    },
+    ConditionCount { count: usize },
     /// A length that is not a canonical varint.
     #[error("bad length at byte {offset}")]
-    BadLength {
-        /// Where it is.
-        offset: usize,
-    },
+    BadLength { offset: usize },
     /// Bytes after the last operation.
     #[error("{extra} bytes after the last operation")]
-    TrailingBytes {
-        /// How many.
-        extra: usize,
-    },
+    TrailingBytes { extra: usize },
     /// An empty key.
     #[error("empty key: a key has 1 to {MAX_KEY_BYTES} bytes")]
     EmptyKey,
     /// A key over [`MAX_KEY_BYTES`].
     #[error("key of {len} bytes, the limit is {MAX_KEY_BYTES}")]
-    KeyTooLarge {
-        /// Its length.
-        len: u64,
-    },
+    KeyTooLarge { len: u64 },
     /// A value over [`MAX_VALUE_BYTES`].
     #[error("value of {len} bytes, the limit is {MAX_VALUE_BYTES}")]
-    ValueTooLarge {
-        /// Its length.
-        len: u64,
-    },
+    ValueTooLarge { len: u64 },
     /// More than [`MAX_BATCH_OPS`] operations or [`MAX_BATCH_BYTES`] bytes. With less than that, it
     /// is a transaction that deletes ranges and has more than `MAX_TXN_BYTES_WITH_RANGES` of
     /// other changes.
     #[error("{}", too_large(*ops, *bytes))]
-    TooLarge {
-        /// Operations.
-        ops: u64,
-        /// Encoded bytes.
-        bytes: u64,
-    },
+    TooLarge { ops: u64, bytes: u64 },
     /// A batch without operations.
     #[error("empty batch")]
     Empty,
@@ -277,25 +210,16 @@ pub enum BatchError {
     EmptyRange,
     /// More than [`MAX_BATCH_RANGE_DELETES`] range deletes.
     #[error("batch of {found} range deletes, the limit is {MAX_BATCH_RANGE_DELETES}")]
-    TooManyRangeDeletes {
-        /// How many.
-        found: usize,
-    },
+    TooManyRangeDeletes { found: usize },
     /// A transaction is nested deeper than [`MAX_TXN_DEPTH`].
     #[error("transactions are nested more than {MAX_TXN_DEPTH} deep")]
     TxnTooDeep,
     /// A transaction has too many compares or operations.
     #[error("too many compares or operations in the transaction, the limit is {limit}")]
-    TooManyTxnOps {
-        /// The limit.
-        limit: usize,
-    },
+    TooManyTxnOps { limit: usize },
     /// More than [`MAX_TXN_READS`] reads in a transaction.
     #[error("transaction of {found} reads, the limit is {MAX_TXN_READS}")]
-    TooManyTxnReads {
-        /// How many.
-        found: usize,
-    },
+    TooManyTxnReads { found: usize },
     /// A transaction puts a key twice, or puts and deletes it.
     #[error(
         "the transaction puts a key twice, or puts and deletes it; it can change a key twice only in branches that exclude \
@@ -304,30 +228,13 @@ pub enum BatchError {
     DuplicateKey,
     /// A field of a transaction has a value this version does not know.
     #[error("unknown value {found:#04x} of the transaction's field {field} at byte {offset}")]
-    TxnField {
-        /// The field.
-        field: &'static str,
-        /// Its value.
-        found: u8,
-        /// Where it is.
-        offset: usize,
-    },
+    TxnField { field: &'static str, found: u8, offset: usize },
     /// A field of an entry about leases, or the lease of a put, is out of its range.
     #[error("the lease's field {field} at byte {offset} is out of range")]
-    LeaseField {
-        /// The field.
-        field: &'static str,
-        /// Where it is.
-        offset: usize,
-    },
+    LeaseField { field: &'static str, offset: usize },
     /// A field of a region's record, or of an entry about regions, is missing or out of its range.
     #[error("the region's field {field} at byte {offset} is missing or out of range")]
-    RegionField {
-        /// The field.
-        field: &'static str,
-        /// Where it is.
-        offset: usize,
-    },
+    RegionField { field: &'static str, offset: usize },
     /// A batch with a transaction also has another operation, or conditions.
     #[error("a transaction must be the only operation of its batch, without conditions")]
     TxnNotAlone,
@@ -336,10 +243,7 @@ pub enum BatchError {
     TxnAsWrite,
     /// A client sent an internal operation kind.
     #[error("operation kind {kind:#04x} is internal")]
-    InternalKind {
-        /// The kind byte.
-        kind: u8,
-    },
+    InternalKind { kind: u8 },
     /// A client named a key under [`RESERVED_KEY_PREFIX`].
     #[error("keys beginning with \\x00beach\\x00 are reserved for internal state")]
     ReservedKey,
@@ -398,59 +302,50 @@ impl WriteBatch {
     /// The batch that gives users equal shares of the sessions, from its entry on.
     #[must_use]
     pub fn session_shares() -> Self {
-        let mut batch = Self::no_op();
-        batch.bytes[1] = FLAG_SESSION_SHARES;
-        batch
+        Self::flagged_no_op(FLAG_SESSION_SHARES, &[])
     }
 
     /// The batch that raises the limit on a user's login tokens, from its entry on.
     #[must_use]
     pub fn many_logins() -> Self {
-        let mut batch = Self::no_op();
-        batch.bytes[1] = FLAG_MANY_LOGINS;
-        batch
+        Self::flagged_no_op(FLAG_MANY_LOGINS, &[])
     }
 
     /// The first entry of a new cluster. It begins the history, and after it only changes of keys
     /// get sequence numbers.
     #[must_use]
     pub fn creation() -> Self {
-        let mut batch = Self::no_op();
-        batch.bytes[1] = FLAG_CREATION;
-        batch
+        Self::flagged_no_op(FLAG_CREATION, &[])
     }
 
     /// A [creation](Self::creation) after which times and batches are recorded.
     #[must_use]
     pub fn creation_with_timeline() -> Self {
-        let mut batch = Self::creation();
-        batch.bytes[1] |= FLAG_TIMELINE;
-        batch
+        Self::flagged_no_op(FLAG_CREATION | FLAG_TIMELINE, &[])
     }
 
     /// The batch after which the apply step follows the rules of these features.
     #[must_use]
     pub fn rules(features: u64) -> Self {
-        let mut batch = Self::no_op();
-        batch.bytes[1] = FLAGS_RULES;
-        batch.bytes.extend(features.to_be_bytes());
-        batch
+        Self::flagged_no_op(FLAGS_RULES, &features.to_be_bytes())
     }
 
     /// A creation with a timeline, which also begins these [rules](Self::rules).
     #[must_use]
     pub fn creation_with_rules(features: u64) -> Self {
-        let mut batch = Self::rules(features);
-        batch.bytes[1] = FLAGS_CREATION_RULES;
-        batch
+        Self::flagged_no_op(FLAGS_CREATION_RULES, &features.to_be_bytes())
     }
 
     /// The batch that records the time of a sequence number.
     #[must_use]
     pub fn time_mark(mark: TimeMark) -> Self {
+        Self::flagged_no_op(FLAG_TIMELINE, &mark.encode())
+    }
+
+    fn flagged_no_op(flags: u8, suffix: &[u8]) -> Self {
         let mut batch = Self::no_op();
-        batch.bytes[1] = FLAG_TIMELINE;
-        batch.bytes.extend(mark.encode());
+        batch.bytes[1] = flags;
+        batch.bytes.extend_from_slice(suffix);
         batch
     }
 
@@ -477,9 +372,7 @@ impl WriteBatch {
     /// makes it.
     pub(super) fn membership(encoded: &[u8]) -> Self {
         assert!(encoded.len() <= MAX_MEMBERSHIP_BYTES, "{} bytes", encoded.len());
-        let mut batch = Self::internal(kind::MEMBERSHIP);
-        varint::put_slice(&mut batch.bytes, encoded);
-        batch
+        Self::internal_with(kind::MEMBERSHIP, encoded)
     }
 
     /// The batch that contains an encoded access change.
@@ -489,9 +382,7 @@ impl WriteBatch {
     #[must_use]
     pub fn access(Secret(change): Secret<'_>) -> Self {
         assert!(change.len() <= MAX_ACCESS_CHANGE_BYTES, "{} bytes", change.len());
-        let mut batch = Self::internal(kind::ACCESS);
-        varint::put_slice(&mut batch.bytes, change);
-        batch
+        Self::internal_with(kind::ACCESS, change)
     }
 
     /// The batch that raises the history floor to `floor`.
@@ -507,13 +398,7 @@ impl WriteBatch {
     pub fn lease(change: &LeaseChange) -> Self {
         let mut encoded = Vec::new();
         change.encode(&mut encoded);
-        Self::encoded_lease(&encoded)
-    }
-
-    pub(crate) fn encoded_lease(encoded: &[u8]) -> Self {
-        let mut batch = Self::internal(kind::LEASE);
-        varint::put_slice(&mut batch.bytes, encoded);
-        batch
+        Self::internal_with(kind::LEASE, &encoded)
     }
 
     /// The batch of a change of regions.
@@ -521,8 +406,12 @@ impl WriteBatch {
     pub fn keys(change: &KeysChange) -> Self {
         let mut encoded = Vec::new();
         change.encode(&mut encoded);
-        let mut batch = Self::internal(kind::KEYS);
-        varint::put_slice(&mut batch.bytes, &encoded);
+        Self::internal_with(kind::KEYS, &encoded)
+    }
+
+    pub(crate) fn internal_with(kind: u8, encoded: &[u8]) -> Self {
+        let mut batch = Self::internal(kind);
+        varint::put_slice(&mut batch.bytes, encoded);
         batch
     }
 
@@ -589,8 +478,8 @@ impl WriteBatch {
             self.bytes.splice(self.ops_at..self.ops_at, [0, 0]);
             self.ops_at += 2;
         }
+        let at = self.ops_at;
         self.ops_at += encoded.len();
-        let at = self.ops_at - encoded.len();
         self.bytes.splice(at..at, encoded);
         self.conditions += 1;
         BigEndian::write_u16(&mut self.bytes[BATCH_HEADER_BYTES..], self.conditions);
@@ -662,11 +551,8 @@ impl WriteBatch {
         places: &mut Vec<std::ops::Range<usize>>,
     ) -> Result<Self, BatchError> {
         let values = Values(&txn.values);
-        Self::of_txn(
-            &txn.outline,
-            is_large,
-            Encoding { values, has_reads: false, places: Some(places) },
-        )
+        let encoding = Encoding { values, has_reads: false, places: Some(places) };
+        Self::of_txn(&txn.outline, is_large, encoding)
     }
 
     pub(crate) fn of_txn(
@@ -691,7 +577,8 @@ impl WriteBatch {
     }
 
     /// [`WriteBatch::txn`] for a *large transaction*, which differs in four ways:
-    /// - Its lists have the limits of [`Txn::check_large`].
+    /// - A list may have a read before each of its changes. Only the encoding limits the total of
+    ///   all lists.
     /// - It may delete any number of keys. Watches see the largest ranges as range deletes.
     /// - It compares leases as signed numbers.
     /// - A read that does not fit in the reply has no entries and sets `more`.

@@ -103,32 +103,24 @@ impl Breakdown {
     pub fn sentence(&self, write: bool) -> String {
         let (stage, ns) = self.longest();
         let what = match (stage, self.peer) {
-            (Stage::Parse, _) => {
-                "waited while the event loop was busy with other connections".to_owned()
-            }
-            (Stage::Queue, _) if write => "waited in this node's queue to be proposed".to_owned(),
-            (Stage::Queue, _) => "waited in this node's queue".to_owned(),
-            (Stage::Append, _) => "waited for the sync of the previous log group".to_owned(),
-            (Stage::Sync, _) => "waited for the disk of this node".to_owned(),
+            (Stage::Parse, _) => "waited while the event loop was busy with other connections",
+            (Stage::Queue, _) if write => "waited in this node's queue to be proposed",
+            (Stage::Queue, _) => "waited in this node's queue",
+            (Stage::Append, _) => "waited for the sync of the previous log group",
+            (Stage::Sync, _) => "waited for the disk of this node",
             (Stage::Replicate, Some(node)) => {
-                format!("waited for the other nodes; node {node} completed the quorum")
+                &format!("waited for the other nodes; node {node} completed the quorum")
             }
             (Stage::Replicate, None) if write => {
-                "waited for the other nodes; too few of them replied".to_owned()
+                "waited for the other nodes; too few of them replied"
             }
-            (Stage::Replicate, None) => {
-                "waited for the other nodes to confirm the leader".to_owned()
-            }
-            (Stage::Commit, _) => "waited for the commit decision".to_owned(),
-            (Stage::Apply, _) if write => "waited to be applied".to_owned(),
-            (Stage::Apply, _) => {
-                "waited until this node had applied earlier committed entries".to_owned()
-            }
-            (Stage::ReadJob, _) => "waited for a read of this node's disk".to_owned(),
-            (Stage::Respond, _) => "waited for the end of the event loop's iteration".to_owned(),
-            (Stage::Flush | Stage::Total, _) => {
-                "waited for the client to read the reply".to_owned()
-            }
+            (Stage::Replicate, None) => "waited for the other nodes to confirm the leader",
+            (Stage::Commit, _) => "waited for the commit decision",
+            (Stage::Apply, _) if write => "waited to be applied",
+            (Stage::Apply, _) => "waited until this node had applied earlier committed entries",
+            (Stage::ReadJob, _) => "waited for a read of this node's disk",
+            (Stage::Respond, _) => "waited for the end of the event loop's iteration",
+            (Stage::Flush | Stage::Total, _) => "waited for the client to read the reply",
         };
         format!("{} of {}: {what}", time(ns), time(self.total()))
     }

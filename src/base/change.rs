@@ -95,10 +95,9 @@ pub struct ChangesOf<'a> {
 #[error(
     "list of changes is damaged at byte {offset}: {problem}; repeat the request, and report the error if it returns"
 )]
+#[expect(missing_docs, reason = "the message describes the fields")]
 pub struct ChangeError {
-    /// Where the problem is.
     pub offset: usize,
-    /// What is wrong.
     pub problem: &'static str,
 }
 

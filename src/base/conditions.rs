@@ -26,7 +26,6 @@
 use super::SequenceNumber;
 use super::batch::{BatchError, BatchRef, Op, check_key_len};
 use super::reader::Reader;
-use super::txn::Change;
 use super::varint;
 use crate::limits::MAX_BATCH_CONDITIONS;
 use std::collections::BTreeMap;
@@ -126,12 +125,6 @@ pub fn first_failed<E>(
 pub struct KnownKeys(BTreeMap<Vec<u8>, Option<SequenceNumber>>);
 
 impl KnownKeys {
-    /// Whether it knows of no key.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// `key`'s value was written under `present` (`None`: it has none), as of the last entry
     /// applied.
     pub fn insert(&mut self, key: Vec<u8>, present: Option<SequenceNumber>) {
@@ -157,32 +150,11 @@ impl KnownKeys {
                     self.delete_range(start, end);
                     continue;
                 }
-                // `changed` records the changes of a transaction.
-                Op::Txn(_) => continue,
-                Op::NoOp
-                | Op::Register
-                | Op::Membership(_)
-                | Op::Access(_)
-                | Op::Floor(_)
-                | Op::Lease(_)
-                | Op::Keys(_) => {
-                    continue;
-                }
+                // Only an embedded engine has known keys, and it applies no other operation.
+                _ => continue,
             };
             if let Some(known) = self.0.get_mut(key) {
                 *known = present;
-            }
-        }
-    }
-
-    /// A transaction has changed these keys under `seq`.
-    pub fn changed(&mut self, changes: &[(Vec<u8>, Change)], seq: SequenceNumber) {
-        if self.0.is_empty() {
-            return;
-        }
-        for (key, change) in changes {
-            if let Some(known) = self.0.get_mut(key) {
-                *known = matches!(change, Change::Put { .. }).then_some(seq);
             }
         }
     }

@@ -87,6 +87,7 @@ pub struct Dump {
 
 /// Why bytes are no dump.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum DumpError {
     /// It does not begin as one.
     #[error(
@@ -98,16 +99,9 @@ pub enum DumpError {
         "the dump has format version {found}, this program reads version {VERSION}; use a newer version of this \
         program"
     )]
-    NewerVersion {
-        /// The version.
-        found: u32,
-    },
-    /// The header is damaged.
+    NewerVersion { found: u32 },
     #[error("the header is damaged: {what}")]
-    Damaged {
-        /// How.
-        what: &'static str,
-    },
+    Damaged { what: &'static str },
 }
 
 /// Encodes what the ring holds.

@@ -63,20 +63,6 @@ pub const fn unpack_trailer(trailer: u64) -> Option<(SequenceNumber, ValueKind)>
     }
 }
 
-/// Appends the internal key to `out`.
-pub fn encode(out: &mut Vec<u8>, user_key: &[u8], trailer: u64) {
-    out.extend_from_slice(user_key);
-    out.extend_from_slice(&trailer.to_be_bytes());
-}
-
-/// Splits an encoded internal key into user key and trailer; `None` when it is shorter than a
-/// trailer.
-#[must_use]
-pub fn split(internal: &[u8]) -> Option<(&[u8], u64)> {
-    let (user, trailer) = internal.split_last_chunk::<TRAILER_BYTES>()?;
-    Some((user, u64::from_be_bytes(*trailer)))
-}
-
 /// The order of internal keys, on the parts.
 #[must_use]
 pub fn compare(a: (&[u8], u64), b: (&[u8], u64)) -> Ordering {
@@ -155,13 +141,9 @@ mod tests {
     }
 
     #[test]
-    fn encode_split_round_trip() {
+    fn trailer_round_trips() {
         let trailer = pack_trailer(SequenceNumber::MAX, ValueKind::Delete);
-        let mut out = Vec::new();
-        encode(&mut out, b"key", trailer);
-        assert_eq!(split(&out), Some((&b"key"[..], trailer)));
         assert_eq!(unpack_trailer(trailer), Some((SequenceNumber::MAX, ValueKind::Delete)));
-        assert_eq!(split(&[1, 2, 3]), None);
     }
 
     #[test]

@@ -19,9 +19,6 @@ use super::internal_key::{ValueKind, unpack_trailer};
 use super::varint;
 use super::{LeaseId, SequenceNumber};
 
-/// The longest header that this version writes.
-pub const MAX_HEADER_BYTES: usize = 1 + 4 * varint::MAX_VARINT_BYTES;
-
 /// A key's version, its lease, and the sequence numbers of its creation and its last put.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyVersion {
@@ -179,7 +176,7 @@ mod tests {
             let (trailer, bytes) = stored(version);
             assert_eq!(KeyVersion::decode(trailer, &bytes), Some((version, &b"value"[..])));
             assert_eq!(header_len(trailer, &bytes), bytes.len() - 5);
-            assert!(bytes.len() - 5 <= MAX_HEADER_BYTES);
+            assert!(bytes.len() - 5 <= 1 + 4 * varint::MAX_VARINT_BYTES);
         }
     }
 

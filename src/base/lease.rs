@@ -9,7 +9,7 @@
 //! Invariant: each change has exactly one encoding, apart from the [`id_base`] of a grant. Decoding
 //! refuses any other, and allocates in proportion to the bytes that it has read.
 
-use crate::batch::{BatchError, BatchRef, Op, RESERVED_KEY_PREFIX, WriteBatch};
+use crate::batch::{BatchError, BatchRef, Op, RESERVED_KEY_PREFIX, WriteBatch, kind};
 use crate::limits::{
     MAX_LEASE_TTL_MS, MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES, MAX_USER_NAME_BYTES,
 };
@@ -182,7 +182,7 @@ pub fn grant_with_base(base: u64, ttl_ms: u64, owner: Option<&str>) -> WriteBatc
     varint::put_u64(&mut encoded, base);
     varint::put_u64(&mut encoded, ttl_ms);
     varint::put_slice(&mut encoded, owner.unwrap_or_default().as_bytes());
-    WriteBatch::encoded_lease(&encoded)
+    WriteBatch::internal_with(kind::LEASE, &encoded)
 }
 
 /// The base in an entry from [`grant_with_base`].

@@ -28,68 +28,29 @@ const MEMBER_BYTES: usize = 21;
 
 /// Why bytes are not a membership, or a membership cannot be encoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum MembershipError {
-    /// The bytes end before the membership does.
     #[error("membership truncated at byte {offset}")]
-    Truncated {
-        /// Where the missing bytes would begin.
-        offset: usize,
-    },
-    /// A format version this code does not know.
+    Truncated { offset: usize },
     #[error("membership of format version {found}, expected {VERSION}")]
-    Version {
-        /// Its version.
-        found: u8,
-    },
-    /// More than [`MAX_MEMBERS`].
+    Version { found: u8 },
     #[error("{members} members, the limit is {MAX_MEMBERS}")]
-    TooManyMembers {
-        /// How many.
-        members: usize,
-    },
-    /// Node number 0.
+    TooManyMembers { members: usize },
     #[error("a member with node number 0")]
     ZeroNode,
-    /// The members are not sorted by ascending node number.
     #[error("node {found} follows node {before}, expected ascending node numbers")]
-    Order {
-        /// The one before.
-        before: NodeId,
-        /// The one that should have a higher number.
-        found: NodeId,
-    },
-    /// A role that this code does not know.
+    Order { before: NodeId, found: NodeId },
     #[error("node {node} has role {found}, expected 1 (voter) or 2 (learner)")]
-    Role {
-        /// Whose.
-        node: NodeId,
-        /// The byte.
-        found: u8,
-    },
-    /// An address over [`MAX_ADDRESS_BYTES`].
+    Role { node: NodeId, found: u8 },
     #[error("an address of node {node} has {len} bytes, the limit is {MAX_ADDRESS_BYTES}")]
-    AddressTooLong {
-        /// Whose.
-        node: NodeId,
-        /// Its length.
-        len: usize,
-    },
+    AddressTooLong { node: NodeId, len: usize },
     /// An address with a space, a control character, or beyond ASCII.
     #[error(
         "an address of node {node} has byte {byte:#04x}; it must be printable ASCII without spaces"
     )]
-    AddressByte {
-        /// Whose.
-        node: NodeId,
-        /// The byte.
-        byte: u8,
-    },
-    /// Bytes after the last member.
+    AddressByte { node: NodeId, byte: u8 },
     #[error("{extra} bytes after the last member")]
-    TrailingBytes {
-        /// How many.
-        extra: usize,
-    },
+    TrailingBytes { extra: usize },
     /// The entry that says it holds a membership is not a batch.
     #[error(transparent)]
     Batch(#[from] BatchError),

@@ -58,45 +58,28 @@ pub struct Message {
 
 /// What a message says.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Body {
-    /// Would you vote for me in this term?
-    PreVote {
-        /// The end of the sender's log.
-        last: (LogIndex, Term),
-    },
+    /// Would you vote for me in this term? `last` is the end of my log.
+    PreVote { last: (LogIndex, Term) },
     /// The reply to a pre-vote request.
-    PreVoteReply {
-        /// Whether the sender would grant its vote.
-        granted: bool,
-    },
-    /// Vote for me.
+    PreVoteReply { granted: bool },
+    /// Vote for me. `last` is the end of my log.
     Vote {
-        /// The end of the candidate's log.
         last: (LogIndex, Term),
         /// The leader asked for this election: stickiness does not apply.
         transfer: bool,
     },
     /// The reply to a vote request.
-    VoteReply {
-        /// Whether the sender has granted its vote.
-        granted: bool,
-    },
+    VoteReply { granted: bool },
     /// The entries after `prev`. An append without entries is a heartbeat.
     Append(Append),
     /// The reply to an append.
     AppendReply(AppendReply),
     /// At which index may I answer reads that arrived before now?
-    ReadIndex {
-        /// The follower's id for the request.
-        read: ReadId,
-    },
+    ReadIndex { read: ReadId },
     /// The read index; `None` if the sender does not lead, or lost its leadership meanwhile.
-    ReadIndexReply {
-        /// The id of the request.
-        read: ReadId,
-        /// Answer when this is applied.
-        index: Option<LogIndex>,
-    },
+    ReadIndexReply { read: ReadId, index: Option<LogIndex> },
     /// A piece of a snapshot.
     Snapshot(SnapshotChunk),
     /// How far the receiver of a snapshot is.
@@ -342,23 +325,14 @@ pub struct SnapshotReply {
 
 /// The state of a snapshot transfer at its receiver.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum SnapshotOutcome {
     /// Send on from here: everything before is written.
-    Next {
-        /// The offset.
-        offset: u64,
-    },
-    /// The snapshot is installed or was not needed: the receiver's log and state are now at least
-    /// at this point.
-    Installed {
-        /// Matches the leader's log up to here.
-        index: LogIndex,
-    },
+    Next { offset: u64 },
+    /// The snapshot is installed or was not needed: the receiver matches the leader up to here.
+    Installed { index: LogIndex },
     /// It cannot be taken now (no space, a bad file); the leader tries again later.
-    Refused {
-        /// A human-readable reason.
-        reason: String,
-    },
+    Refused { reason: String },
 }
 
 #[cfg(test)]

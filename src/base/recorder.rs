@@ -26,130 +26,42 @@ const ROLES: [&str; 4] = ["follower", "pre-candidate", "candidate", "leader"];
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 #[non_exhaustive]
+#[expect(missing_docs, reason = "`proto-spec/trace.md` describes the fields")]
 pub enum TraceEvent {
     /// Role, term, or leader changed.
-    RoleChange {
-        /// The term.
-        term: u64,
-        /// The new role.
-        role: &'static str,
-        /// The leader; 0 if none is known.
-        leader: u64,
-    },
+    RoleChange { term: u64, role: &'static str, leader: u64 },
     /// A log group was written and synced, and that took long.
-    LogSync {
-        /// Records in it.
-        records: u64,
-        /// Bytes in it.
-        bytes: u64,
-        /// Nanoseconds for write + sync.
-        ns: u64,
-    },
+    LogSync { records: u64, bytes: u64, ns: u64 },
     /// A memtable was frozen.
-    MemtableFrozen {
-        /// Entries in it.
-        entries: u64,
-        /// Its memory.
-        bytes: u64,
-    },
+    MemtableFrozen { entries: u64, bytes: u64 },
     /// A flush finished and its sstable is in the manifest.
-    Flush {
-        /// The sstable's number.
-        table: u64,
-        /// Bytes in it.
-        bytes: u64,
-        /// Nanoseconds from submission to installation.
-        ns: u64,
-    },
+    Flush { table: u64, bytes: u64, ns: u64 },
     /// Requests were refused because a queue was full or writes stalled.
-    Busy {
-        /// The largest number of queued requests.
-        queued: u64,
-        /// How many, since the last such event.
-        count: u64,
-    },
+    Busy { queued: u64, count: u64 },
     /// Deadlines of requests passed before they were proposed.
-    Expired {
-        /// The longest delay, in nanoseconds.
-        late_ns: u64,
-        /// How many, since the last such event.
-        count: u64,
-    },
+    Expired { late_ns: u64, count: u64 },
     /// The node began or ended a state in which it takes no writes.
-    ReadOnly {
-        /// Whether it began.
-        on: bool,
-    },
+    ReadOnly { on: bool },
     /// A compaction finished and its sstables are in the manifest.
-    Compaction {
-        /// The level that it wrote to.
-        level: u64,
-        /// Bytes of the sstables that it read.
-        bytes: u64,
-        /// Nanoseconds, without the manifest.
-        ns: u64,
-    },
+    Compaction { level: u64, bytes: u64, ns: u64 },
     /// Writes were held because flush or compaction lag.
-    WritesHeld {
-        /// The longest hold, in nanoseconds.
-        ns: u64,
-        /// How often, since the last such event.
-        count: u64,
-    },
+    WritesHeld { ns: u64, count: u64 },
     /// An iteration of the event loop took long; no client was served in that time.
-    LoopStall {
-        /// How long, in nanoseconds.
-        ns: u64,
-    },
+    LoopStall { ns: u64 },
     /// Client connections came and went, since the last such event.
-    Connections {
-        /// Accepted.
-        opened: u64,
-        /// Closed, for whatever reason.
-        closed: u64,
-        /// Turned away: too many.
-        refused: u64,
-    },
+    Connections { opened: u64, closed: u64, refused: u64 },
     /// The connection to another node was established.
-    PeerUp {
-        /// Its number.
-        node: u64,
-    },
+    PeerUp { node: u64 },
     /// The connection to another node broke.
-    PeerDown {
-        /// Its number.
-        node: u64,
-    },
+    PeerDown { node: u64 },
     /// Another node has a snapshot that this one sent.
-    SnapshotSent {
-        /// Its number.
-        node: u64,
-        /// The last entry in it.
-        index: u64,
-        /// Its size.
-        bytes: u64,
-    },
+    SnapshotSent { node: u64, index: u64, bytes: u64 },
     /// A snapshot of the leader replaced this node's state.
-    SnapshotInstalled {
-        /// The last entry in it.
-        index: u64,
-    },
+    SnapshotInstalled { index: u64 },
     /// More than 1 % of the requests exceeded the latency bound.
-    SlowRequests {
-        /// The number of slow requests.
-        slow: u64,
-        /// The total number of requests.
-        requests: u64,
-        /// The latency bound, in nanoseconds.
-        bound_ns: u64,
-    },
+    SlowRequests { slow: u64, requests: u64, bound_ns: u64 },
     /// An event that this version does not know, as it was found in a dump.
-    Unknown {
-        /// Its kind.
-        kind: u32,
-        /// Its numbers.
-        numbers: [u64; 3],
-    },
+    Unknown { kind: u32, numbers: [u64; 3] },
 }
 
 impl TraceEvent {

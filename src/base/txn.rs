@@ -24,11 +24,11 @@
 
 mod borrowed;
 mod changes;
-mod covered;
 mod execution;
 mod indexed_reads;
 mod measure;
 mod plan;
+mod range_set;
 mod refusal;
 mod result;
 
@@ -37,6 +37,7 @@ pub(crate) use borrowed::{Encoding, Values};
 pub use execution::{ExecutedOps, ExecutedRead, ReadPart};
 pub use indexed_reads::IndexedReads;
 pub use plan::{Change, DeletedRange, Plan, State, TxnSummary};
+pub use range_set::RangeSet;
 pub use refusal::TxnRefusal;
 pub use result::{Entry, OpResult, TxnResult};
 
@@ -334,13 +335,6 @@ impl Txn {
             return Err(BatchError::TooManyTxnOps { limit: MAX_BATCH_OPS / reads });
         }
         Ok(())
-    }
-
-    /// [`Txn::check_user`] for a [large transaction](crate::batch::WriteBatch::large_txn). A list
-    /// may have a read before each of its `max_ops` changes. Only the encoding limits the total of
-    /// all lists.
-    pub fn check_large(&self, max_ops: usize) -> Result<(), BatchError> {
-        self.check(Values::default(), true, max_ops)
     }
 
     fn check(

@@ -24,45 +24,18 @@ const TIMES: &str = "ns us ms s min h d";
 
 /// Why a size or a duration could not be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum UnitError {
-    /// No digits at the front.
     #[error("`{text}` does not begin with a number")]
-    NoNumber {
-        /// The input text.
-        text: String,
-    },
-    /// A duration without a unit.
+    NoNumber { text: String },
     #[error("`{text}`: the unit is missing, expected one of: {expected}")]
-    MissingUnit {
-        /// The input text.
-        text: String,
-        /// The units there are.
-        expected: &'static str,
-    },
-    /// The unit is not one of those known.
+    MissingUnit { text: String, expected: &'static str },
     #[error("`{text}` has the unit `{unit}`, expected one of: {expected}")]
-    UnknownUnit {
-        /// The input text.
-        text: String,
-        /// Its unit.
-        unit: String,
-        /// The units there are.
-        expected: &'static str,
-    },
-    /// A part of a byte or of a nanosecond.
+    UnknownUnit { text: String, unit: String, expected: &'static str },
     #[error("`{text}` is not a whole number of {smallest}s")]
-    NotWhole {
-        /// The input text.
-        text: String,
-        /// The smallest unit.
-        smallest: &'static str,
-    },
-    /// Too large for 64 bits.
+    NotWhole { text: String, smallest: &'static str },
     #[error("`{text}` is too large")]
-    TooLarge {
-        /// The input text.
-        text: String,
-    },
+    TooLarge { text: String },
 }
 
 /// Reads a number of bytes: `4096`, `64M` or `64MiB` (by 1024), `1.5GiB`, or `10MB` (by 1000). The

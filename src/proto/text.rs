@@ -205,7 +205,8 @@ pub fn escape_into(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// `bytes` with escapes and without quotes.
-pub(crate) fn escaped(bytes: &[u8]) -> String {
+#[must_use]
+pub fn escaped(bytes: &[u8]) -> String {
     let mut out = Vec::with_capacity(bytes.len());
     escape_into(&mut out, bytes);
     String::from_utf8(out).expect("escapes leave ASCII")

@@ -57,7 +57,7 @@ use beachdb_base::conditions::FailedCondition;
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_SESSION_WINDOW, RECOVERED_TERM_STEP};
 use beachdb_base::new_history::NewHistory;
-use beachdb_base::txn::TxnRefusal;
+use beachdb_base::txn::{Plan, TxnRefusal};
 use beachdb_base::{
     InternalOp, LeaseId, LogIndex, Membership, MembershipHistory, RegionId, SequenceNumber, Term,
 };
@@ -65,9 +65,9 @@ use beachdb_engine::Applied;
 use beachdb_proto as proto;
 use beachdb_proto::documents::SessionStats;
 use beachdb_proto::{
-    ConditionFailed, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Registered, Response,
+    ConditionFailed, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Refusal, Registered, Reply,
+    Response,
 };
-use beachdb_proto::{Refusal, Reply};
 use bytes::Bytes;
 use std::borrow::Borrow;
 
@@ -94,6 +94,7 @@ const KEPT_ROWS: usize = 4_096;
 
 /// The verdict on an entry, unless its session refuses it. It depends on the state before it.
 #[derive(Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Judged {
     /// It has no conditions, or all of them hold.
     Apply,
@@ -104,12 +105,7 @@ pub enum Judged {
     /// This condition does not hold.
     Failed(FailedCondition),
     /// A transaction. Even a refused one records that it uses leases.
-    Txn {
-        /// What it does, or why it is refused.
-        verdict: TxnVerdict,
-        /// Whether it names a lease.
-        uses_leases: bool,
-    },
+    Txn { verdict: TxnVerdict, uses_leases: bool },
     /// The change, and the leases that it ends. A refused revocation ends none.
     Leases(LeaseChange, Vec<Ending>),
     /// Its keys are not those of this region.
@@ -137,8 +133,10 @@ impl Judged {
     }
 }
 
-/// The result of applying an entry. It determines the reply to the writer.
+/// The result of applying an entry. It determines the reply to the writer. `index` is the entry,
+/// and `seq` is the last sequence number after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Outcome {
     /// Its operations were applied, or a condition failed.
     Written(SessionOutcome),
@@ -148,31 +146,12 @@ pub enum Outcome {
     UnreadDuplicate,
     /// They are not applied.
     Refused(SessionWrite, SessionRefusal),
-    /// A session began.
-    Registered {
-        /// The session's id.
-        client_id: u64,
-        /// The session that was evicted for it.
-        evicted: Option<u64>,
-        /// The last sequence number.
-        applied: SequenceNumber,
-    },
+    /// A session began, for which another one may have been evicted.
+    Registered { client_id: u64, evicted: Option<u64>, applied: SequenceNumber },
     /// The members changed, or the users, or leases were renewed or ended.
-    Changed {
-        /// The entry.
-        index: LogIndex,
-        /// The last sequence number after the entry.
-        seq: SequenceNumber,
-    },
+    Changed { index: LogIndex, seq: SequenceNumber },
     /// This history floor is in force. It may be higher than the entry asked for.
-    Floor {
-        /// The entry.
-        index: LogIndex,
-        /// The last sequence number after the entry.
-        seq: SequenceNumber,
-        /// Where the history begins now.
-        floor: SequenceNumber,
-    },
+    Floor { index: LogIndex, seq: SequenceNumber, floor: SequenceNumber },
     /// A change of users was refused.
     UsersRefused(AccessRefusal),
     /// A change of the roster was refused.
@@ -180,14 +159,7 @@ pub enum Outcome {
     /// The transaction changed nothing.
     TxnRefused(TxnRefusal),
     /// A lease began.
-    Granted {
-        /// The lease's id.
-        id: LeaseId,
-        /// Its time to live.
-        ttl_ms: u64,
-        /// The last sequence number after the entry.
-        seq: SequenceNumber,
-    },
+    Granted { id: LeaseId, ttl_ms: u64, seq: SequenceNumber },
     /// No lease began or ended.
     LeaseRefused(LeaseRefusal),
     /// The write belongs to this other region; 0 = to an unknown one.
@@ -195,12 +167,7 @@ pub enum Outcome {
     /// The write begins in this region, and also uses keys of another one.
     CrossRegion(RegionId),
     /// A region number was issued.
-    Reserved {
-        /// The entry.
-        index: LogIndex,
-        /// The reserved number.
-        region: RegionId,
-    },
+    Reserved { index: LogIndex, region: RegionId },
     /// The regions did not change.
     RegionRefused(RegionRefusal),
 }
@@ -212,30 +179,18 @@ pub fn txn_refusal(refusal: TxnRefusal) -> Refusal {
 
 /// The outcome of applying an entry. It is the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum EntryOutcome {
     /// Its operations were applied under these sequence numbers.
-    Written {
-        /// Of the first operation.
-        first_seq: SequenceNumber,
-        /// Of the last one.
-        last_seq: SequenceNumber,
-    },
+    Written { first_seq: SequenceNumber, last_seq: SequenceNumber },
     /// A condition did not hold: its operations were not applied.
     ConditionFailed(FailedCondition),
-    /// A retry of a write that its session remembers; nothing was applied again.
-    Duplicate {
-        /// The entry that applied it.
-        index: LogIndex,
-    },
+    /// A retry of the write that this entry has applied; nothing was applied again.
+    Duplicate { index: LogIndex },
     /// Nothing was applied, by the rules of sessions, users, transactions, or leases.
     Refused(ErrorCode),
     /// A session began.
-    Registered {
-        /// Its id: the entry's index.
-        client_id: u64,
-        /// The session that it has evicted.
-        evicted: Option<u64>,
-    },
+    Registered { client_id: u64, evicted: Option<u64> },
 }
 
 impl Outcome {
@@ -551,7 +506,7 @@ impl Replicated {
     fn uses(&mut self, feature: u64) {
         if self.features & feature != feature {
             self.features |= feature;
-            let row = InternalOp::put(&[FEATURES_ROW], self.features.to_be_bytes().to_vec());
+            let row = number_row(FEATURES_ROW, self.features);
             // The rows of a transaction have one sequence number, under which a row can change only
             // once.
             self.rows.retain(|other| other.key() != row.key());
@@ -713,7 +668,7 @@ impl Replicated {
         if self.floor != Some(floor) {
             self.uses(FEATURE_HISTORY);
             self.floor = Some(floor);
-            self.rows.push(InternalOp::put(&[FLOOR_ROW], floor.0.to_be_bytes().to_vec()));
+            self.rows.push(number_row(FLOOR_ROW, floor.0));
         }
         machine.keep_history(self.local_floor());
     }
@@ -794,13 +749,8 @@ impl Replicated {
                 match verdict {
                     Ok(Decision { plan, attachments }) => {
                         self.leases.change_attachments(attachments, &mut self.rows);
-                        machine.apply_txn_with_ranges(
-                            index,
-                            term,
-                            &plan.changes,
-                            &plan.ranges,
-                            &self.rows,
-                        )
+                        let Plan { changes, ranges, .. } = plan;
+                        machine.apply_txn_with_ranges(index, term, changes, ranges, &self.rows)
                     }
                     Err(_) => machine.apply_txn(index, term, &[], &self.rows),
                 }
@@ -818,12 +768,10 @@ impl Replicated {
     fn begin_history(&mut self, history: NewHistory, last: SequenceNumber) {
         self.uses(FEATURE_SEQ_STEP);
         self.history_from = self.with_lead(history).base(last);
-        let from = self.history_from.0.to_be_bytes();
-        self.rows.push(InternalOp::put(&[HISTORY_ROW], from.to_vec()));
+        self.rows.push(number_row(HISTORY_ROW, self.history_from.0));
         if history.clock() != 0 {
             self.history_clock = history.clock();
-            let clock = self.history_clock.to_be_bytes();
-            self.rows.push(InternalOp::put(&[HISTORY_CLOCK_ROW], clock.to_vec()));
+            self.rows.push(number_row(HISTORY_CLOCK_ROW, self.history_clock));
         }
     }
 
@@ -837,7 +785,7 @@ impl Replicated {
     fn renumber_sessions(&mut self, offset: u64) {
         self.uses(FEATURE_NEW_HISTORY);
         self.sessions.set_offset(offset);
-        self.rows.push(InternalOp::put(&[SESSION_OFFSET_ROW], offset.to_be_bytes().to_vec()));
+        self.rows.push(number_row(SESSION_OFFSET_ROW, offset));
     }
 
     fn begin_session(
@@ -931,12 +879,8 @@ impl Replicated {
             },
             Verdict::Refused(_) if beachdb_base::planted!(EvictedApplied) => {
                 let Applied { first_seq, last_seq } = machine.apply(index, term, Some(batch), &[]);
-                return Outcome::Written(SessionOutcome {
-                    index,
-                    first_seq,
-                    last_seq,
-                    failed: None,
-                });
+                let outcome = SessionOutcome { index, first_seq, last_seq, failed: None };
+                return Outcome::Written(outcome);
             }
             Verdict::Refused(refusal) => Outcome::Refused(write, refusal),
         };
@@ -1011,16 +955,17 @@ impl Replicated {
 
 /// The rows of an imported state that has used these features, and whose history begins at `floor`.
 pub fn first_rows(features: u64, floor: SequenceNumber) -> [InternalOp; 2] {
-    [(FEATURES_ROW, features), (FLOOR_ROW, floor.0)]
-        .map(|(row, number)| InternalOp::put(&[row], number.to_be_bytes().to_vec()))
+    [number_row(FEATURES_ROW, features), number_row(FLOOR_ROW, floor.0)]
+}
+
+fn number_row(name: u8, number: u64) -> InternalOp {
+    InternalOp::put(&[name], number.to_be_bytes().to_vec())
 }
 
 /// The row of the members before the first entry.
 pub fn first_members_row(members: &Membership) -> InternalOp {
-    InternalOp::put(
-        &[MEMBERS_ROW],
-        [&LogIndex::ZERO.0.to_be_bytes()[..], &members.encode()].concat(),
-    )
+    let row = [&LogIndex::ZERO.0.to_be_bytes()[..], &members.encode()].concat();
+    InternalOp::put(&[MEMBERS_ROW], row)
 }
 
 /// Refuses a feature that this version does not know. The other nodes apply entries that this one
@@ -1046,9 +991,24 @@ fn decode_number(key: &[u8], value: &[u8]) -> Result<u64, RowError> {
 }
 
 fn decode_members(key: &[u8], value: &[u8]) -> Result<(LogIndex, Membership), RowError> {
-    let Some((index, encoded)) = value.split_first_chunk::<8>() else {
+    let (index, encoded) = split_index(key, value)?;
+    Ok((index, Membership::decode(encoded).map_err(|e| RowError::new(key, e.to_string()))?))
+}
+
+/// Splits a row's value into the index of the entry that wrote it, and the rest.
+pub(crate) fn split_index<'a>(
+    key: &[u8],
+    value: &'a [u8],
+) -> Result<(LogIndex, &'a [u8]), RowError> {
+    let Some((index, rest)) = value.split_first_chunk::<8>() else {
         return Err(RowError::new(key, format!("{} bytes, at least 8 are needed", value.len())));
     };
-    let membership = Membership::decode(encoded).map_err(|e| RowError::new(key, e.to_string()))?;
-    Ok((LogIndex(u64::from_be_bytes(*index)), membership))
+    Ok((LogIndex(u64::from_be_bytes(*index)), rest))
+}
+
+/// The name of one of the rows of a kind.
+pub(crate) fn row_name(kind: u8, number: u64) -> [u8; 9] {
+    let mut name = [kind; 9];
+    name[1..].copy_from_slice(&number.to_be_bytes());
+    name
 }

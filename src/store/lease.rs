@@ -25,6 +25,7 @@
 //! - One entry ends at most `MAX_ENDINGS` leases, with at most as many attachments as one lease
 //!   may have. The others remain until the next entry.
 
+use crate::apply::row_name;
 use crate::features::FEATURE_REVISIONS;
 use crate::session::RowError;
 use crate::txn::attachments::AttachmentChange;
@@ -87,11 +88,10 @@ pub struct Ending {
 
 /// Why a grant or a revocation changes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum LeaseRefusal {
-    /// It has ended, or has never existed.
     #[error("lease {0} has ended or was never granted")]
     NotFound(LeaseId),
-    /// A grant names the id of a live lease.
     #[error("lease {0} exists already; choose another id, or let the server choose one")]
     Exists(LeaseId),
     /// The cluster has the most leases that it may have.
@@ -99,10 +99,8 @@ pub enum LeaseRefusal {
         "the cluster has {MAX_LEASES} leases, which is the limit; revoke some, or let keys share a lease"
     )]
     TooMany,
-    /// It belongs to another user.
     #[error("lease {0} belongs to another user")]
     NotOwner(LeaseId),
-    /// The user may not write all of its keys.
     #[error("lease {0} has keys that the user may not write")]
     ForeignKeys(LeaseId),
 }
@@ -172,7 +170,7 @@ impl Lease {
         BigEndian::write_u32(&mut value[17..], self.attachments.keys as u32);
         BigEndian::write_u32(&mut value[21..], self.attachments.bytes as u32);
         value.extend_from_slice(self.owner.as_deref().unwrap_or_default().as_bytes());
-        InternalOp::put(&row_name(id), value)
+        InternalOp::put(&row_name(LEASE_ROWS, id.0), value)
     }
 
     /// Decodes the value of a row. Returns `None` if it is damaged or has an unknown version.
@@ -393,7 +391,7 @@ impl Leases {
             };
         }
 
-        rows.push(InternalOp::delete(&row_name(*id)));
+        rows.push(InternalOp::delete(&row_name(LEASE_ROWS, id.0)));
         rows.extend(keys.iter().chain(stale).map(|key| InternalOp::delete(&link_name(*id, key))));
     }
 
@@ -401,7 +399,7 @@ impl Leases {
     /// does not have.
     pub fn clear(&mut self, rows: &mut Vec<InternalOp>) {
         let ids = std::mem::take(&mut self.by_id).into_keys();
-        rows.extend(ids.map(|id| InternalOp::delete(&row_name(id))));
+        rows.extend(ids.map(|id| InternalOp::delete(&row_name(LEASE_ROWS, id.0))));
         self.by_deadline.clear();
         self.by_freshness.clear();
         self.by_owner.clear();
@@ -477,12 +475,6 @@ pub fn free_ids(
         None => (seq.0, 1 << 56),
     };
     (0..0x80).map(move |n: u64| LeaseId(first + n * step))
-}
-
-fn row_name(id: LeaseId) -> [u8; 9] {
-    let mut name = [LEASE_ROWS; 9];
-    name[1..].copy_from_slice(&id.0.to_be_bytes());
-    name
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@
 //! Sessions do not expire by time. The operations of a retry are not compared with the original
 //! ones: a client that uses a sequence twice gets the outcome of the first write.
 
+use crate::apply::row_name;
 use crate::session::kept::Kept;
 use crate::session::shares::SessionCounts;
 use crate::user::Users;
@@ -51,8 +52,7 @@ use beachdb_base::limits::{MAX_BATCH_CONDITIONS, MAX_SESSION_WINDOW, MAX_SESSION
 use beachdb_base::txn::{TxnRefusal, TxnSummary};
 use beachdb_base::{InternalOp, LogIndex, RegionId, SequenceNumber};
 use beachdb_proto::documents::SessionStats;
-use byteorder::BigEndian;
-use byteorder::ByteOrder;
+use byteorder::{BigEndian, ByteOrder};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -162,10 +162,9 @@ impl SessionWrite {
 /// damage that the checksums missed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("internal row {key}: {problem}; open the directory with the version that wrote it")]
+#[expect(missing_docs, reason = "the message describes the fields")]
 pub struct RowError {
-    /// The row's key.
     pub key: String,
-    /// What is wrong with it.
     pub problem: String,
 }
 
@@ -423,7 +422,7 @@ impl Sessions {
         // Evict one. The choice depends only on the log, so all replicas evict the same session.
         while self.by_id.len() >= self.max_sessions {
             let oldest = self.choose_evicted(owner, shares);
-            rows.push(InternalOp::delete(&session_row(oldest)));
+            rows.push(InternalOp::delete(&row_name(SESSION_ROWS, oldest)));
             self.evict(oldest, rows);
             evicted = Some(oldest);
         }
@@ -435,7 +434,7 @@ impl Sessions {
             Some(_) => vec![OWNED],
         };
         value.extend(owner.unwrap_or_default().bytes());
-        rows.push(InternalOp::put(&session_row(id), value));
+        rows.push(InternalOp::put(&row_name(SESSION_ROWS, id), value));
         self.insert(id, index, owner.map(Box::from));
         debug_assert!(self.by_id.len() <= self.max_sessions);
         evicted
@@ -503,7 +502,7 @@ impl Sessions {
             if self.by_use.get(&session.last_used()) != Some(id) {
                 let problem =
                     format!("entry {} is the last use of two sessions", session.last_used());
-                return Err(RowError::new(&session_row(*id), problem));
+                return Err(RowError::new(&row_name(SESSION_ROWS, *id), problem));
             }
         }
         Ok(())
@@ -585,12 +584,6 @@ impl RowKey {
         };
         Ok(Some(Self { id: BigEndian::read_u64(&rest[1..9]), sequence }))
     }
-}
-
-fn session_row(id: u64) -> [u8; 9] {
-    let mut name = [SESSION_ROWS; 9];
-    name[1..].copy_from_slice(&id.to_be_bytes());
-    name
 }
 
 fn outcome_row(id: u64, sequence: u64) -> [u8; 17] {

@@ -27,14 +27,13 @@ use crate::lease::{Ending, Leases};
 use crate::session::{SessionWrite, StoredOutcome};
 use crate::txn::attachments::AttachmentChange;
 use crate::txn::counts::{Bounds, Count, Counting};
-use crate::txn::empty_ranges::EmptyRanges;
 use crate::txn::stale_attachments::StaleAttachments;
 use crate::txn::unfinished::{Question, Unfinished};
 use beachdb_base::batch::BatchRef;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::conditions::{self, FailedCondition};
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_RANGE_KEYS};
-use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefusal};
+use beachdb_base::txn::{Compare, CompareTarget, Plan, RangeSet, State, Txn, TxnOp, TxnRefusal};
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_engine::VersionedValue;
 use std::collections::BTreeMap;
@@ -43,7 +42,6 @@ use std::ops::RangeInclusive;
 pub mod attachments;
 mod counts;
 pub mod decoded;
-mod empty_ranges;
 pub mod stale_attachments;
 mod unfinished;
 
@@ -63,6 +61,7 @@ pub struct Decision {
 pub type TxnVerdict = Result<Decision, TxnRefusal>;
 
 /// The state by which a transaction is judged.
+#[derive(Clone, Copy)]
 pub struct Before<'a> {
     /// The keys.
     pub machine: &'a Machine,
@@ -85,7 +84,9 @@ pub struct TxnFacts {
     /// The values that updates keep.
     values: BTreeMap<Vec<u8>, Vec<u8>>,
     ranges: BTreeMap<RangeId, RangeProgress>,
-    empty_ranges: EmptyRanges,
+    /// Where slices have found no key. Deleted keys count towards no limit, so without this record,
+    /// each of many overlapping compares would pass all of them again.
+    empty_ranges: RangeSet,
     counts: BTreeMap<Bounds, Count>,
     attachments: BTreeMap<LeaseId, attachments::AttachmentList>,
     unfinished: Unfinished,
@@ -234,7 +235,7 @@ impl TxnFacts {
     /// The outcome that the session of a retry has kept.
     pub fn outcome_of(&self, write: SessionWrite, before: &Before<'_>) -> Step<StoredOutcome> {
         // A planted bug may have moved the state of `before` back.
-        let mut state = Attempt { at: before.machine.last_seq(), ..self.ask(before) };
+        let mut state = self.ask(&Before { at: before.machine.last_seq(), ..*before });
         let key = write.outcome_key();
         let Ok(value) = state.value(&key) else {
             let reads = state.reads;
@@ -264,16 +265,10 @@ impl TxnFacts {
     }
 
     fn ask<'a>(&'a self, before: &Before<'a>) -> Attempt<'a> {
-        let Before { machine, recent, leases, at, oldest, max_tombstones } = *before;
         Attempt {
             facts: self,
-            recent,
-            machine,
-            leases,
-            at,
-            oldest,
+            before: *before,
             is_large: false,
-            max_tombstones,
             counting: Counting::default(),
             last_version: None,
             reads: Vec::new(),
@@ -291,8 +286,8 @@ impl TxnFacts {
             match answer {
                 Answer::Version(key, version) => drop(self.versions.insert(key, version)),
                 Answer::Range(id, mut progress) => {
-                    if let Some(bounds) = progress.empty_slice.take() {
-                        self.empty_ranges.add(bounds);
+                    if let Some((start, end)) = progress.empty_slice.take() {
+                        self.empty_ranges.join(start, end);
                     }
                     self.ranges.insert(id, progress);
                 }
@@ -337,13 +332,8 @@ struct Missing;
 /// The questions of one attempt to judge.
 struct Attempt<'a> {
     facts: &'a TxnFacts,
-    recent: Option<&'a ChangeBuffer>,
-    machine: &'a Machine,
-    leases: &'a Leases,
-    at: SequenceNumber,
-    oldest: SequenceNumber,
+    before: Before<'a>,
     is_large: bool,
-    max_tombstones: usize,
     counting: Counting,
     /// The last version that memory had. Most transactions compare the key that they change.
     last_version: Option<(Vec<u8>, Option<KeyVersion>)>,
@@ -362,6 +352,12 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    /// A key with at least the first `most` bytes of its value.
+    fn get(&self, key: &[u8], most: usize) -> Lookup<Option<VersionedValue>> {
+        let Before { machine, at, .. } = self.before;
+        machine.get_versioned(key, Some(at), most).unwrap_or_else(Lookup::failing)
+    }
+
     /// Asks for the version of each key that an operation of any branch names.
     fn ask_versions(&mut self, txn: &Txn) {
         for op in txn.then_ops.iter().chain(&txn.else_ops) {
@@ -401,19 +397,16 @@ impl Attempt<'_> {
             CompareTarget::Value(operand) => operand.len() + 1,
             _ => 0,
         };
-        match self.machine.get_versioned(&compare.start, Some(self.at), most) {
-            Ok(Lookup::Ready(found)) => return Ok(holds_for(compare, found.as_ref())),
-            Ok(Lookup::Disk(read)) => {
+        match self.get(&compare.start, most) {
+            Lookup::Ready(found) => return Ok(holds_for(compare, found.as_ref())),
+            Lookup::Disk(read) => {
                 let compare = compare.clone();
                 self.reads.push(Box::new(move || {
                     let holds = holds_for(&compare, read()?.as_ref());
-                    Ok(Answer::Range(
-                        id,
-                        RangeProgress { next: None, holds, ..RangeProgress::from(b"") },
-                    ))
+                    let progress = RangeProgress { next: None, holds, ..RangeProgress::from(b"") };
+                    Ok(Answer::Range(id, progress))
                 }));
             }
-            Err(fault) => self.reads.push(Box::new(|| Err(fault))),
         }
         Err(Missing)
     }
@@ -433,16 +426,19 @@ impl Attempt<'_> {
             // The transaction is refused, whatever else the range contains.
             return Err(Missing);
         }
-        progress.next =
-            progress.next.take().and_then(|next| self.facts.empty_ranges.skip(next, end));
+        if let Some(next) = &progress.next
+            && let Some(after) = self.facts.empty_ranges.end_around(next)
+        {
+            progress.next = (end.is_empty() || after < end).then(|| after.to_vec());
+        }
         let Some(next) = &progress.next else { return Ok(progress) };
 
         if self.may_read() {
-            let (range, behind) = key_slice(next, end, self.at);
+            let (range, behind) = key_slice(next, end, self.before.at);
             let range = SliceRange { keys_only: !compare.is_some_and(needs_value), ..range };
             let is_large = self.is_large;
             match self.slice(&range) {
-                Ok(Lookup::Ready(slice)) => {
+                Lookup::Ready(slice) => {
                     self.size.add(progress.add(slice, behind, compare, is_large));
                     if progress.next.is_none() {
                         self.advanced.push(Answer::Range(id, progress.clone()));
@@ -451,14 +447,13 @@ impl Attempt<'_> {
                     // Other work has its turn before the next slice.
                     self.advanced.push(Answer::Range(id, progress));
                 }
-                Ok(Lookup::Disk(read)) => {
+                Lookup::Disk(read) => {
                     let compare = compare.cloned();
                     self.reads.push(Box::new(move || {
                         progress.add(read()?, behind, compare.as_ref(), is_large);
                         Ok(Answer::Range(id, progress))
                     }));
                 }
-                Err(fault) => self.reads.push(Box::new(|| Err(fault))),
             }
         }
 
@@ -484,23 +479,24 @@ impl State for Attempt<'_> {
         if let Some((_, version)) = self.last_version.as_ref().filter(|(last, _)| last == key) {
             return Ok(*version);
         }
-        if let Some(version) = self.recent.and_then(|recent| recent.version(key, self.at)) {
+        if let Some(version) =
+            self.before.recent.and_then(|recent| recent.version(key, self.before.at))
+        {
             return Ok(version);
         }
-        match self.machine.get_versioned(key, Some(self.at), 0) {
-            Ok(Lookup::Ready(found)) => {
+        match self.get(key, 0) {
+            Lookup::Ready(found) => {
                 let version = found.map(|(version, _)| version);
                 self.last_version = Some((key.to_vec(), version));
                 return Ok(version);
             }
-            Ok(Lookup::Disk(read)) => {
+            Lookup::Disk(read) => {
                 let key = key.to_vec();
                 self.reads.push(Box::new(move || {
                     let found = read()?;
                     Ok(Answer::Version(key, found.map(|(version, _)| version)))
                 }));
             }
-            Err(fault) => self.reads.push(Box::new(|| Err(fault))),
         }
         Err(Missing)
     }
@@ -515,15 +511,11 @@ impl State for Attempt<'_> {
         };
         let known = match self.facts.values.get(key) {
             Some(known) => known.clone(),
-            None => match self.machine.get_versioned(key, Some(self.at), usize::MAX) {
-                Ok(Lookup::Ready(found)) => value(found),
-                Ok(Lookup::Disk(read)) => {
+            None => match self.get(key, usize::MAX) {
+                Lookup::Ready(found) => value(found),
+                Lookup::Disk(read) => {
                     let key = key.to_vec();
                     self.reads.push(Box::new(move || Ok(Answer::Value(key, value(read()?)))));
-                    return Err(Missing);
-                }
-                Err(fault) => {
-                    self.reads.push(Box::new(|| Err(fault)));
                     return Err(Missing);
                 }
             },
@@ -533,11 +525,11 @@ impl State for Attempt<'_> {
     }
 
     fn has_lease(&self, lease: LeaseId) -> bool {
-        self.leases.get(lease).is_some()
+        self.before.leases.get(lease).is_some()
     }
 
     fn snapshots(&self) -> RangeInclusive<SequenceNumber> {
-        self.oldest..=self.at
+        self.before.oldest..=self.before.at
     }
 
     fn keys(&mut self, start: &[u8], end: &[u8]) -> Result<Vec<(Vec<u8>, LeaseId)>, Missing> {

@@ -13,6 +13,7 @@
 //! - A connection loses its login if its user gets a new token, or is deleted and added again
 //!   ([`Known::since`]).
 
+use crate::apply::split_index;
 use crate::features::{
     FEATURE_BCRYPT, FEATURE_LOGIN_TOKENS, FEATURE_ROLES, FEATURE_ROSTER, FEATURE_UNICODE_NAMES,
     FEATURE_USERS,
@@ -32,7 +33,7 @@ use beachdb_base::{InternalOp, LogIndex};
 use beachdb_proto::documents::{
     GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus,
 };
-use beachdb_proto::text;
+use beachdb_proto::text::escaped;
 use beachdb_proto::{ListedUser, UserList};
 use bytes::Bytes;
 pub use logins::Logins;
@@ -88,19 +89,14 @@ impl Users {
             let sound = &value[..] == ON;
             return sound.then_some(()).ok_or_else(|| RowError::new(key, "01 is meant"));
         }
-        let Some((index, encoded)) = value.split_first_chunk::<8>() else {
-            return Err(RowError::new(
-                key,
-                format!("{} bytes, at least 8 are needed", value.len()),
-            ));
-        };
+        let (index, encoded) = split_index(key, value)?;
         match AccessEntry::decode(encoded).map_err(|e| RowError::new(key, e.to_string()))? {
             AccessEntry::Change(AccessChange::Add(user)) if user.name.as_bytes() == &name[1..] => {
-                self.keep(Known { user, since: LogIndex(u64::from_be_bytes(*index)) });
+                self.keep(Known { user, since: index });
                 Ok(())
             }
             AccessEntry::TokenUse(token) if tokens::row(&token.user, token.hash) == name => {
-                self.tokens.keep(LogIndex(u64::from_be_bytes(*index)), &token);
+                self.tokens.keep(index, &token);
                 Ok(())
             }
             other => Err(RowError::new(key, format!("{other}: not the user of this key"))),
@@ -482,10 +478,4 @@ fn features_of_kind(entry: &AccessEntry) -> u64 {
 
 fn row(user: &str) -> Vec<u8> {
     [&[USER_ROWS], user.as_bytes()].concat()
-}
-
-fn escaped(key: &[u8]) -> String {
-    let mut shown = Vec::new();
-    text::escape_into(&mut shown, key);
-    String::from_utf8_lossy(&shown).into_owned()
 }

@@ -54,14 +54,4 @@ impl Verifier {
         }
         .is_ok()
     }
-
-    /// Encrypts or decrypts `bytes` with a key stream that depends on the verifier and on
-    /// `context`. A context must never be used to encrypt two different texts.
-    pub fn mask(&self, context: &[u8], bytes: &mut [u8]) {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.hash);
-        for (part, number) in bytes.chunks_mut(HASH_BYTES).zip(0_u64..) {
-            let stream = hmac::sign(&key, &[&number.to_be_bytes(), context].concat());
-            part.iter_mut().zip(stream.as_ref()).for_each(|(byte, mask)| *byte ^= mask);
-        }
-    }
 }

@@ -25,19 +25,12 @@ use byteorder::{BigEndian, ByteOrder};
 
 /// One operation, borrowed from the bytes of its batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
 pub enum Op<'a> {
     /// Set `key` to `value`.
-    Put {
-        /// The key.
-        key: &'a [u8],
-        /// The value.
-        value: &'a [u8],
-    },
+    Put { key: &'a [u8], value: &'a [u8] },
     /// Delete `key`.
-    Delete {
-        /// The key.
-        key: &'a [u8],
-    },
+    Delete { key: &'a [u8] },
     /// Delete every key from `start` up to and without `end`, except those under
     /// [`RESERVED_KEY_PREFIX`].
     DeleteRange {
@@ -201,15 +194,8 @@ impl<'a> BatchRef<'a> {
                     }
                 }
                 Op::Txn(_) => return Err(BatchError::TxnAsWrite),
-                Op::NoOp => return Err(BatchError::InternalKind { kind: kind::NO_OP }),
-                Op::Register => return Err(BatchError::InternalKind { kind: kind::REGISTER }),
-                Op::Membership(_) => {
-                    return Err(BatchError::InternalKind { kind: kind::MEMBERSHIP });
-                }
-                Op::Access(_) => return Err(BatchError::InternalKind { kind: kind::ACCESS }),
-                Op::Floor(_) => return Err(BatchError::InternalKind { kind: kind::FLOOR }),
-                Op::Lease(_) => return Err(BatchError::InternalKind { kind: kind::LEASE }),
-                Op::Keys(_) => return Err(BatchError::InternalKind { kind: kind::KEYS }),
+                // An internal operation is alone in its batch.
+                _ => return Err(BatchError::InternalKind { kind: self.bytes[self.ops_at] }),
             }
         }
         Ok(())
@@ -219,10 +205,8 @@ impl<'a> BatchRef<'a> {
     /// [`Txn::check_user`] for what a client may not send.
     #[must_use]
     pub fn txn(&self) -> Option<Txn> {
-        match self.ops().next() {
-            Some(Op::Txn(encoded)) => Some(Txn::decode(encoded).expect("batch was validated")),
-            _ => None,
-        }
+        let Some(Op::Txn(encoded)) = self.ops().next() else { return None };
+        Some(Txn::decode(encoded).expect("batch was validated"))
     }
 
     /// The same without a copy of its values.
@@ -235,20 +219,16 @@ impl<'a> BatchRef<'a> {
     /// The change of leases that this batch contains; `None`: it contains something else.
     #[must_use]
     pub fn lease(&self) -> Option<LeaseChange> {
-        match self.internal()? {
-            Op::Lease(encoded) => Some(LeaseChange::decode(encoded).expect("batch was validated")),
-            _ => None,
-        }
+        let Op::Lease(encoded) = self.internal()? else { return None };
+        Some(LeaseChange::decode(encoded).expect("batch was validated"))
     }
 
     /// The change of regions that this batch contains; `None`: it contains something else.
     #[must_use]
     #[inline]
     pub fn keys(&self) -> Option<KeysChange> {
-        match self.internal()? {
-            Op::Keys(encoded) => Some(KeysChange::decode(encoded).expect("batch was validated")),
-            _ => None,
-        }
+        let Op::Keys(encoded) = self.internal()? else { return None };
+        Some(KeysChange::decode(encoded).expect("batch was validated"))
     }
 
     /// Whether it contains a change of leases.

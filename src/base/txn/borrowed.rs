@@ -25,7 +25,8 @@ impl From<Txn> for TxnRef<'_> {
 }
 
 impl TxnRef<'_> {
-    /// [`Txn::check_large`] or [`Txn::check_user`], with the borrowed values.
+    /// [`Txn::check_user`] with the borrowed values, and with the limits of a [large
+    /// transaction](crate::batch::WriteBatch::large_txn) if it is one.
     pub fn check(&self, is_large: bool, max_ops: usize) -> Result<(), BatchError> {
         self.outline.check(Values(&self.values), is_large, max_ops)
     }

@@ -1,8 +1,8 @@
 //! Finds two changes of one key in a transaction.
 
-use super::{Txn, TxnOp};
+use super::{RangeSet, Txn, TxnOp};
 use crate::batch::BatchError;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 /// Refuses a key that is put twice, or put and deleted, unless the two exclude each other. Two
@@ -21,8 +21,7 @@ pub(super) fn check(txn: &Txn) -> Result<(), BatchError> {
 struct Changes<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: BTreeSet<&'a [u8]>,
-    /// Start and end of deleted ranges, which do not overlap; an empty end is after the last key.
-    ranges: BTreeMap<&'a [u8], &'a [u8]>,
+    ranges: RangeSet,
 }
 
 impl<'a> Changes<'a> {
@@ -40,7 +39,7 @@ impl<'a> Changes<'a> {
             match op {
                 TxnOp::Put { key, .. } | TxnOp::Update { key, .. } => _ = changes.puts.insert(key),
                 TxnOp::Delete { key } => _ = changes.deletes.insert(key),
-                TxnOp::DeleteEach { start, end } => _ = changes.ranges.insert(start, end),
+                TxnOp::DeleteEach { start, end } => changes.ranges.join(start.clone(), end.clone()),
                 TxnOp::Read { .. } => {}
                 TxnOp::Txn(_) if crate::planted!(NestedPutTwice) => {}
                 TxnOp::Txn(txn) => changes = Self::of_txn(txn)?,
@@ -56,43 +55,21 @@ impl<'a> Changes<'a> {
     fn collides(&self, other: &Self) -> bool {
         other.puts.iter().any(|key| self.puts.contains(key) || self.is_deleted(key))
             || other.deletes.iter().any(|key| self.puts.contains(key))
-            || other.ranges.iter().any(|(start, end)| {
-                let end = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(*end) };
-                self.puts.range::<[u8], _>((Bound::Included(*start), end)).next().is_some()
+            || other.ranges.0.iter().any(|(start, end)| {
+                let end = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&end[..]) };
+                self.puts.range::<[u8], _>((Bound::Included(&start[..]), end)).next().is_some()
             })
     }
 
     fn is_deleted(&self, key: &[u8]) -> bool {
-        self.deletes.contains(key)
-            || self
-                .ranges
-                .range::<[u8], _>((Bound::Unbounded, Bound::Included(key)))
-                .next_back()
-                .is_some_and(|(_, end)| end.is_empty() || key < *end)
+        self.deletes.contains(key) || self.ranges.end_around(key).is_some()
     }
 
     fn merge(&mut self, other: Self) {
         self.puts.extend(other.puts);
         self.deletes.extend(other.deletes);
-        for (start, end) in other.ranges {
-            self.add_range(start, end);
+        for (start, end) in other.ranges.0 {
+            self.ranges.join(start, end);
         }
-    }
-
-    /// Joins the range with those that it overlaps.
-    fn add_range(&mut self, mut start: &'a [u8], mut end: &'a [u8]) {
-        loop {
-            let up_to = if end.is_empty() { Bound::Unbounded } else { Bound::Included(end) };
-            let last = self.ranges.range::<[u8], _>((Bound::Unbounded, up_to)).next_back();
-            match last.map(|(s, e)| (*s, *e)) {
-                Some((s, e)) if e.is_empty() || e >= start => {
-                    self.ranges.remove(s);
-                    start = start.min(s);
-                    end = if e.is_empty() || end.is_empty() { b"" } else { end.max(e) };
-                }
-                _ => break,
-            }
-        }
-        self.ranges.insert(start, end);
     }
 }

@@ -175,7 +175,9 @@ pub(super) fn read_among<'a>(
     at: usize,
     read: &TxnOp,
 ) -> Option<ExecutedRead> {
-    let TxnOp::Read { start, end, limit, keys_only, count, snapshot } = read else { return None };
+    let &TxnOp::Read { ref start, ref end, limit, keys_only, count, snapshot } = read else {
+        return None;
+    };
     let end = match end {
         Some(end) => upper_bound(end),
         // A read without an end asks for a single key.
@@ -183,7 +185,7 @@ pub(super) fn read_among<'a>(
     };
 
     // The changes of this transaction do not affect a read that names a snapshot.
-    let relevant_ops = if *snapshot == SequenceNumber::ZERO { ops.len() } else { 0 };
+    let relevant_ops = if snapshot == SequenceNumber::ZERO { ops.len() } else { 0 };
 
     // Most reads are the only operation and start after the reserved keys, so one part is enough.
     let parts = if relevant_ops <= 1 && start.as_slice() >= RESERVED_KEY_END {
@@ -192,13 +194,7 @@ pub(super) fn read_among<'a>(
         split_range(ops.take(relevant_ops), at, start, end.as_deref())
     };
 
-    Some(ExecutedRead {
-        parts,
-        limit: *limit,
-        keys_only: *keys_only,
-        count: *count,
-        snapshot: *snapshot,
-    })
+    Some(ExecutedRead { parts, limit, keys_only, count, snapshot })
 }
 
 /// A summary that is read in order.

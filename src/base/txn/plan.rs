@@ -1,7 +1,6 @@
 //! Judges a transaction: which branches are executed, and what they change.
 
-use super::covered::Covered;
-use super::{Compare, CompareIs, CompareTarget, Txn, TxnOp, TxnRefusal, Values};
+use super::{Compare, CompareIs, CompareTarget, RangeSet, Txn, TxnOp, TxnRefusal, Values};
 use crate::batch::range_delete_cost;
 use crate::limits::MAX_RANGE_DELETES;
 use crate::reader::Reader;
@@ -82,7 +81,7 @@ pub struct Plan {
     /// The keys among `changes` that are deleted.
     deleted: BTreeSet<Vec<u8>>,
     /// Of a large transaction: the keys that its deletes have named.
-    covered: Covered,
+    covered: RangeSet,
     /// The cost of `ranges`.
     range_deletes: usize,
     /// The first error of an executed operation.

@@ -3,12 +3,9 @@
 //! It reaches the same state as the `Applier`, but it blocks on the disk. A split
 //! creates no child, and a small range gets no tombstones.
 
-use super::judge::not_a_batch;
-use crate::apply::Replicated;
-use crate::apply::judge::{EntryState, Judge};
-use crate::apply::{Judged, Outcome};
-use crate::kv::Machine;
-use crate::kv::ReadFault;
+use super::judge::{EntryState, Judge, not_a_batch};
+use super::{Judged, Outcome, Replicated};
+use crate::kv::{Machine, ReadFault};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::limits::MAX_TXN_RANGE_KEYS;
 use beachdb_base::txn::Change;

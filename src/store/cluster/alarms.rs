@@ -3,6 +3,7 @@
 //!
 //! Each alarm is one row. `proto-spec/batch.md` has the layout.
 
+use crate::apply::row_name;
 use crate::session::RowError;
 use beachdb_base::InternalOp;
 use beachdb_base::access::AccessRefusal;
@@ -41,11 +42,11 @@ impl Alarms {
             }
             (true, false) => {
                 self.0.insert(member);
-                rows.push(InternalOp::put(&row(member), RAISED));
+                rows.push(InternalOp::put(&row_name(ALARM_ROWS, member), RAISED));
             }
             (false, true) => {
                 self.0.remove(&member);
-                rows.push(InternalOp::delete(&row(member)));
+                rows.push(InternalOp::delete(&row_name(ALARM_ROWS, member)));
             }
         }
         Ok(())
@@ -53,9 +54,9 @@ impl Alarms {
 
     /// Clears all of them.
     pub fn clear(&mut self, rows: &mut Vec<InternalOp>) {
-        rows.extend(
-            std::mem::take(&mut self.0).into_iter().map(|member| InternalOp::delete(&row(member))),
-        );
+        for member in std::mem::take(&mut self.0) {
+            rows.push(InternalOp::delete(&row_name(ALARM_ROWS, member)));
+        }
     }
 
     /// Whether there is any alarm.
@@ -67,8 +68,4 @@ impl Alarms {
     pub fn members(&self) -> Vec<u64> {
         self.0.iter().copied().collect()
     }
-}
-
-fn row(member: u64) -> Vec<u8> {
-    [&[ALARM_ROWS][..], &member.to_be_bytes()].concat()
 }

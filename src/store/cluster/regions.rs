@@ -6,6 +6,7 @@
 //! Invariant: the rows change only by KEYS entries, and when `beachd restore` or `recover` begins a
 //! new history.
 
+use crate::apply::row_name;
 use crate::session::RowError;
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::MAX_REGION;
@@ -20,20 +21,16 @@ const ROW_VERSION: u8 = 1;
 
 /// Why a KEYS entry changes nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum RegionRefusal {
-    /// Only the first region reserves numbers.
     #[error("only region 1 issues region numbers")]
     NotFirst,
-    /// No number is left.
     #[error("all {MAX_REGION} region numbers have been issued")]
     NoNumber,
-    /// The region has changed since the entry was made.
     #[error("another split has changed this region in the meantime; see beachctl region list")]
     Outdated,
-    /// A region already has this number.
     #[error("region {0} exists already")]
     Exists(RegionId),
-    /// The key is not inside the region.
     #[error("the key is not inside the range of this region")]
     Outside,
 }
@@ -204,5 +201,5 @@ impl RegionRows {
 fn other_row(region: &Region) -> InternalOp {
     let mut value = vec![ROW_VERSION];
     region.encode(&mut value);
-    InternalOp::put(&[&[OTHER_ROWS], &region.id.0.to_be_bytes()[..]].concat(), value)
+    InternalOp::put(&row_name(OTHER_ROWS, region.id.0), value)
 }

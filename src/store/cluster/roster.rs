@@ -16,6 +16,7 @@
 //! - A change never depends on the current members. A node that joins does not know the first
 //!   members while it replays the log, and would get a different result.
 
+use crate::apply::row_name;
 use crate::session::RowError;
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::limits::MAX_MEMBERS;
@@ -73,14 +74,12 @@ pub struct RosterEntry {
 
 /// Why a change of the roster has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum RosterRefusal {
-    /// Another planned member has its address.
     #[error("a member with this peer address was already added")]
     Exists,
-    /// The member is not, or no longer, a planned one.
     #[error("no such member waits to join")]
     NotPlanned,
-    /// The number of planned members is at its limit.
     #[error("too many members wait to join; remove some")]
     TooMany,
 }
@@ -166,11 +165,13 @@ impl Roster {
     ) -> Result<(), RosterRefusal> {
         let known = self.get(member).cloned();
         let is_planned = member.incarnation == PLANNED;
-        let is_plan = matches!(
-            step,
-            RosterStep::PlanLearner(_) | RosterStep::PlanVoter(_) | RosterStep::PlanInitialVoter(_)
-        );
-        match (is_plan, is_planned, &known) {
+        let plan = match step {
+            RosterStep::PlanLearner(_) => Some(Pending::Learner),
+            RosterStep::PlanVoter(_) => Some(Pending::Voter),
+            RosterStep::PlanInitialVoter(_) => Some(Pending::Initial),
+            _ => None,
+        };
+        match (plan.is_some(), is_planned, &known) {
             (true, false, _) | (true, true, Some(_)) => return Err(RosterRefusal::Exists),
             (false, true, None) => return Err(RosterRefusal::NotPlanned),
             (.., None) if self.0.len() >= MAX_ENTRIES => return Err(RosterRefusal::TooMany),
@@ -179,16 +180,10 @@ impl Roster {
         let mut entry = known
             .unwrap_or(RosterEntry { incarnation: member.incarnation, ..RosterEntry::default() });
         match step {
-            RosterStep::PlanLearner(address) => {
-                entry.pending = Some(Pending::Learner);
-                entry.address = address;
-            }
-            RosterStep::PlanVoter(address) => {
-                entry.pending = Some(Pending::Voter);
-                entry.address = address;
-            }
-            RosterStep::PlanInitialVoter(address) => {
-                entry.pending = Some(Pending::Initial);
+            RosterStep::PlanLearner(address)
+            | RosterStep::PlanVoter(address)
+            | RosterStep::PlanInitialVoter(address) => {
+                entry.pending = plan;
                 entry.address = address;
             }
             RosterStep::Name(name) => entry.name = name,
@@ -256,18 +251,14 @@ impl Roster {
     }
 
     fn store(&mut self, node: NodeId, entry: RosterEntry, rows: &mut Vec<InternalOp>) {
-        rows.push(InternalOp::put(&row_name(node), entry.encode()));
+        rows.push(InternalOp::put(&row_name(ROSTER_ROWS, node.0), entry.encode()));
         self.0.insert(node, entry);
     }
 
     fn remove(&mut self, node: NodeId, rows: &mut Vec<InternalOp>) {
-        rows.push(InternalOp::delete(&row_name(node)));
+        rows.push(InternalOp::delete(&row_name(ROSTER_ROWS, node.0)));
         self.0.remove(&node);
     }
-}
-
-fn row_name(node: NodeId) -> Vec<u8> {
-    [&[ROSTER_ROWS][..], &node.0.to_be_bytes()].concat()
 }
 
 #[cfg(test)]

@@ -17,6 +17,11 @@ pub enum Lookup<T> {
 }
 
 impl<T: 'static> Lookup<T> {
+    /// A job that reports the fault, for callers that handle only the faults of jobs.
+    pub(crate) fn failing(fault: ReadFault) -> Self {
+        Self::Disk(Box::new(|| Err(fault)))
+    }
+
     /// The answer. Blocks on the disk, so the event loop must not call this.
     pub fn wait(self) -> Result<T, ReadFault> {
         match self {
@@ -90,15 +95,11 @@ impl Slice {
 
 /// Why a read has no answer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the message describes the fields")]
 pub enum ReadFault {
     /// The snapshot's versions may be gone.
     #[error("sequence number {at} is below the oldest readable one, {oldest}")]
-    SnapshotTooOld {
-        /// What was asked for.
-        at: SequenceNumber,
-        /// What can be read.
-        oldest: SequenceNumber,
-    },
+    SnapshotTooOld { at: SequenceNumber, oldest: SequenceNumber },
     /// The disk failed or is damaged: which file, where, and how.
     #[error("{0}")]
     Failed(String),

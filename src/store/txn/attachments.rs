@@ -228,7 +228,7 @@ impl Attempt<'_> {
         all?;
         let mut counts: BTreeMap<LeaseId, AttachmentCount> = attached
             .keys()
-            .filter_map(|id| Some((*id, self.leases.get(*id)?.attachments)))
+            .filter_map(|id| Some((*id, self.before.leases.get(*id)?.attachments)))
             .collect();
         for change in &changes {
             counts.entry(change.lease).and_modify(|count| count.change(change));
@@ -336,7 +336,7 @@ impl Attempt<'_> {
             max_bytes: SLICE_BYTES,
             keys_only: false,
             reverse: false,
-            at: self.at,
+            at: self.before.at,
             cached: CACHED_KEYS,
         }
     }
@@ -348,13 +348,12 @@ impl Attempt<'_> {
         range: &SliceRange<'_>,
         step: impl FnOnce(VersionedSlice) -> SearchStep + Send + 'static,
     ) -> Result<SearchStep, Missing> {
-        match self.machine.scan_versioned(range) {
-            Ok(Lookup::Ready(slice)) => return Ok(step(slice)),
-            Ok(Lookup::Disk(read)) => {
+        match self.before.machine.scan_versioned(range).unwrap_or_else(Lookup::failing) {
+            Lookup::Ready(slice) => return Ok(step(slice)),
+            Lookup::Disk(read) => {
                 self.work += CACHED_KEYS;
                 self.reads.push(Box::new(move || Ok(Answer::Attachments(id, step(read()?)))));
             }
-            Err(fault) => self.reads.push(Box::new(|| Err(fault))),
         }
         Err(Missing)
     }
@@ -370,14 +369,15 @@ impl Attempt<'_> {
         let mut unread = Vec::new();
         for key in keys {
             self.work += KEY_WORK;
-            if let Some(version) = self.recent.and_then(|recent| recent.version(&key, self.at)) {
+            if let Some(version) =
+                self.before.recent.and_then(|recent| recent.version(&key, self.before.at))
+            {
                 step.classify(id, key, version.map(|version| version.lease));
                 continue;
             }
-            match self.machine.get_versioned(&key, Some(self.at), 0) {
-                Ok(Lookup::Ready(found)) => step.classify(id, key, found.map(|it| it.0.lease)),
-                Ok(Lookup::Disk(read)) => unread.push((key, read)),
-                Err(fault) => unread.push((key, Box::new(|| Err(fault)))),
+            match self.get(&key, 0) {
+                Lookup::Ready(found) => step.classify(id, key, found.map(|it| it.0.lease)),
+                Lookup::Disk(read) => unread.push((key, read)),
             }
         }
 

@@ -55,7 +55,7 @@ impl Attempt<'_> {
         if size.keys == 0 {
             return Ok(Some(0));
         }
-        if total.keys <= self.max_tombstones && total.bytes <= TOMBSTONE_BYTES {
+        if total.keys <= self.before.max_tombstones && total.bytes <= TOMBSTONE_BYTES {
             self.counting.tombstones = total;
             return Ok(None);
         }
@@ -82,19 +82,18 @@ impl Attempt<'_> {
         if !self.may_read() {
             return None;
         }
-        let (range, behind) = key_slice(next, end, self.at);
+        let (range, behind) = key_slice(next, end, self.before.at);
         match self.slice(&range) {
-            Ok(Lookup::Ready(slice)) => {
+            Lookup::Ready(slice) => {
                 let count = count.with(slice, behind);
                 let size = count.next.is_none().then_some(count.size);
                 self.advanced.push(Answer::Count(bounds, count));
                 return size;
             }
-            Ok(Lookup::Disk(read)) => {
+            Lookup::Disk(read) => {
                 let read = move || Ok(Answer::Count(bounds, count.with(read()?, behind)));
                 self.reads.push(Box::new(read));
             }
-            Err(fault) => self.reads.push(Box::new(|| Err(fault))),
         }
         None
     }

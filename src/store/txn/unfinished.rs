@@ -6,7 +6,7 @@
 //!
 //! Invariant: the queue only adds facts. Every verdict comes from a whole attempt.
 
-use crate::kv::{Lookup, ReadFault, SliceRange, VersionedSlice};
+use crate::kv::{Lookup, SliceRange, VersionedSlice};
 use crate::txn::counts::Bounds;
 use crate::txn::{Answers, Attempt, Before, RangeSize, ReadAnswers, TxnFacts, read_all};
 use beachdb_base::limits::MAX_SCAN_ENTRIES;
@@ -88,16 +88,13 @@ impl Attempt<'_> {
     }
 
     /// Begins a slice, and counts its work.
-    pub(super) fn slice(
-        &mut self,
-        range: &SliceRange<'_>,
-    ) -> Result<Lookup<VersionedSlice>, ReadFault> {
-        let slice = self.machine.scan_versioned(range);
+    pub(super) fn slice(&mut self, range: &SliceRange<'_>) -> Lookup<VersionedSlice> {
+        let slice = self.before.machine.scan_versioned(range).unwrap_or_else(Lookup::failing);
         self.work += match &slice {
             // An unfinished slice may have examined many deleted keys.
-            Ok(Lookup::Ready(slice)) if slice.resume.is_some() => MAX_SCAN_ENTRIES,
-            Ok(Lookup::Ready(slice)) => slice.entries.len() + 1,
-            Ok(Lookup::Disk(_)) | Err(_) => JOB_KEYS,
+            Lookup::Ready(slice) if slice.resume.is_some() => MAX_SCAN_ENTRIES,
+            Lookup::Ready(slice) => slice.entries.len() + 1,
+            Lookup::Disk(_) => JOB_KEYS,
         };
         slice
     }

@@ -1,4 +1,4 @@
-//! [`Covered`]: the keys that the earlier deletes of a large transaction have named.
+//! [`RangeSet`]: a union of key ranges, such as those that the deletes of a transaction have named.
 //!
 //! ```text
 //!  earlier deletes      [c ── f)      k
@@ -14,13 +14,27 @@ use crate::limits::MAX_KEY_BYTES;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Disjoint ranges, as start and end. An empty end is after the last key.
+/// Ranges that neither overlap nor touch, as start and end. An empty end is after the last key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Covered(BTreeMap<Vec<u8>, Vec<u8>>);
+pub struct RangeSet(pub(super) BTreeMap<Vec<u8>, Vec<u8>>);
 
-impl Covered {
+impl RangeSet {
+    /// Whether it has no range.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The end of the range that contains `key`, if there is one.
+    #[must_use]
+    pub fn end_around(&self, key: &[u8]) -> Option<&[u8]> {
+        let (_, end) =
+            self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+        (end.is_empty() || key < &end[..]).then_some(end)
+    }
+
     /// Adds a range, and returns its parts that were not covered, in order.
-    pub fn add(&mut self, start: &[u8], end: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+    pub(super) fn add(&mut self, start: &[u8], end: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
         let is_inside = |key: &[u8]| end.is_empty() || key < end;
         let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(start)));
         let after = self.0.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded));
@@ -44,7 +58,7 @@ impl Covered {
 
     /// Replaces the ranges that a new one touches with their union, so that no later delete visits
     /// each of them again.
-    fn join(&mut self, mut start: Vec<u8>, mut end: Vec<u8>) {
+    pub fn join(&mut self, mut start: Vec<u8>, mut end: Vec<u8>) {
         loop {
             let up_to = if end.is_empty() { Bound::Unbounded } else { Bound::Included(&end[..]) };
             let from = match self.0.range::<[u8], _>((Bound::Unbounded, up_to)).next_back() {
@@ -59,7 +73,7 @@ impl Covered {
     }
 
     /// Adds a key, and returns whether it was not covered.
-    pub fn add_key(&mut self, key: &[u8]) -> bool {
+    pub(super) fn add_key(&mut self, key: &[u8]) -> bool {
         self.add(key, &next_key(key)).first().is_some_and(|(start, _)| start == key)
     }
 }
@@ -78,14 +92,14 @@ fn next_key(key: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    fn add(covered: &mut Covered, start: &str, end: &str) -> String {
+    fn add(covered: &mut RangeSet, start: &str, end: &str) -> String {
         let parts = covered.add(start.as_bytes(), end.as_bytes());
         parts.iter().map(|(a, b)| format!("[{}..{})", a.escape_ascii(), b.escape_ascii())).collect()
     }
 
     #[test]
     fn covered_parts_are_disjoint() {
-        let mut covered = Covered::default();
+        let mut covered = RangeSet::default();
         assert_eq!(add(&mut covered, "c", "f"), "[c..f)");
         assert_eq!([b"k", b"k", b"c"].map(|key| covered.add_key(key)), [true, false, false]);
         assert_eq!(add(&mut covered, "d", "e"), "");
@@ -102,8 +116,18 @@ mod tests {
     }
 
     #[test]
+    fn joined_ranges_exclude_their_ends() {
+        let mut set = RangeSet::default();
+        for (start, end) in [(2, 3), (4, 6), (7, 8), (3, 5)] {
+            set.join(vec![start], vec![end]);
+        }
+        let ends = [1, 2, 5, 6, 7, 9].map(|key| set.end_around(&[key]).map(|end| end[0]));
+        assert_eq!(ends, [None, Some(6), Some(6), None, Some(8), None]);
+    }
+
+    #[test]
     fn covered_ranges_are_joined() {
-        let mut covered = Covered::default();
+        let mut covered = RangeSet::default();
         (b'b'..b'y').for_each(|key| assert!(covered.add_key(&[key])));
         add(&mut covered, "a", "z");
         assert_eq!(covered.0, [(b"a".to_vec(), b"z".to_vec())].into());
