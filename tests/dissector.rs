@@ -1,5 +1,5 @@
 //! `proto-spec/beachdb.lua` in the real tshark, over every frame vector.
-//! `src/proto/layout/dissector.rs` generates its tables. Skipped, and says so, where there is no
+//! `src/proto/layout/dissector_tests.rs` generates its tables. Skipped, and says so, where there is no
 //! tshark.
 
 #![allow(

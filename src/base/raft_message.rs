@@ -45,14 +45,12 @@ pub struct ReadId(pub u64);
 /// names; requests of any replica are answered, since a receiver whose log is behind may not know
 /// the sender's newest incarnation yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the names describe the fields")]
 pub struct Message {
-    /// The sender.
     pub from: ReplicaId,
-    /// The receiver.
     pub to: ReplicaId,
     /// The sender's term. A pre-vote and its grant have the term of the proposed election.
     pub term: Term,
-    /// What it says.
     pub body: Body,
 }
 
@@ -265,14 +263,13 @@ pub struct ProposalReply {
 
 /// A batch of a proposal that the leader has refused, with the error for its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the fields are those of an error reply")]
 pub struct Refusal {
     /// Which batch, counted from 0.
     pub batch: u32,
     /// The code of the error; not 0.
     pub status: u32,
-    /// When the client may retry.
     pub retry_after_ms: u32,
-    /// A human-readable description.
     pub message: String,
 }
 
@@ -314,12 +311,10 @@ pub struct SnapshotChunk {
 
 /// The receiver's reply to a snapshot chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the session and the transfer are those of the chunk")]
 pub struct SnapshotReply {
-    /// The session of the chunk.
     pub session: u64,
-    /// The transfer of the chunk.
     pub transfer: u64,
-    /// The receiver's progress.
     pub outcome: SnapshotOutcome,
 }
 

@@ -80,19 +80,15 @@ impl Stage {
 
 /// The percentiles of one stage, in microseconds.
 #[derive(Clone, Copy, PartialEq, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[expect(missing_docs, reason = "`proto-spec/status.md` describes the fields")]
 pub struct StageSummary {
-    /// How many samples.
     #[serde(default)]
     pub count: u64,
-    /// All of them together.
     #[serde(default)]
     pub sum_us: f64,
-    /// Median.
     pub p50_us: f64,
-    /// 99th percentile.
     #[serde(default)]
     pub p99_us: f64,
-    /// Largest.
     #[serde(default)]
     pub max_us: f64,
 }

@@ -71,6 +71,12 @@ impl Ask {
         Ok(Self::Txn { txn: Box::new(command), bytes, is_stale })
     }
 
+    /// Asks for the changes of the first revision from `from` on that has any.
+    pub fn first_change(range: Rc<(Vec<u8>, Vec<u8>)>, from: SequenceNumber, wait_ms: u32) -> Self {
+        // A reply has at least one whole revision.
+        Self::Watch { from, wait_ms, max_bytes: 1, range, with_previous: false, has_begun: false }
+    }
+
     /// A change of a member or a login token. It holds at most one name or address.
     pub fn short_change(change: AccessEntry) -> Self {
         Self::Change(Box::new(change), 2 * MAX_ADDRESS_BYTES)

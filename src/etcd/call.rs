@@ -103,12 +103,8 @@ pub(crate) struct Unsent {
 #[derive(Default)]
 pub(crate) struct CallState {
     /// Its method, when it began, and its timeout.
-    pub opened: Option<CallStart>,
+    pub opened: CallStart,
     pub is_json: bool,
-    pub is_stream: bool,
-    pub is_long_stream: bool,
-    /// The call may never end by itself.
-    pub is_endless: bool,
     /// It is a gRPC stream that the client opens again.
     pub is_resumable: bool,
     /// The call may still be [deflected](crate::deflection).
@@ -352,9 +348,7 @@ impl Shared {
     /// The same for a call that ends with this code.
     fn take_call(&mut self, id: CallId, code: Option<Code>) -> Option<Box<CallState>> {
         let call = self.calls.get_mut(id)?.take()?;
-        if let Some(start) = call.opened {
-            self.reports.end(start, code);
-        }
+        self.reports.end(call.opened, code);
         self.held_bytes -= call.input.len() + call.deferred_bytes;
         self.reply_bytes -= call.deferred_bytes;
         self.ended.push(call.first_task);
@@ -364,16 +358,16 @@ impl Shared {
 
     /// Ends a call and all of its tasks, unless it has ended already.
     pub fn end(&mut self, id: CallId, mut status: Status) {
+        let Some(method) = self.call(id).map(|call| call.opened.method) else { return };
         // A client opens a stream again only after this code.
-        if status == Status::TOO_MANY_REQUESTS && self.call(id).is_some_and(|it| it.is_long_stream)
-        {
+        if status == Status::TOO_MANY_REQUESTS && method.is_long_stream() {
             status.code = Code::Unavailable;
         }
         let Some(call) = self.take_call(id, Some(status.code)) else { return };
         let mut output = |output| self.outputs.push_back((id, output));
         match status.code {
             _ if !call.is_json => output(Output::End(status)),
-            Code::Ok if call.is_stream => output(Output::End(status)),
+            Code::Ok if method.is_stream() => output(Output::End(status)),
             // The complete response has already been sent.
             Code::Ok => {}
             _ if call.has_sent => {
@@ -384,7 +378,7 @@ impl Shared {
                 output(Output::Message(error_json(&status, true).into()));
                 output(Output::End(status));
             }
-            code => output(Output::Whole(code.http(), error_json(&status, call.is_stream))),
+            code => output(Output::Whole(code.http(), error_json(&status, method.is_stream()))),
         }
     }
 }
@@ -569,11 +563,15 @@ impl Call {
 
     /// Waits until the previous response has been sent.
     pub async fn writable(&self) {
+        self.wait_to_write(|call| call.is_full || call.deferred.is_some()).await;
+    }
+
+    pub async fn wait_to_write(&self, must_wait: impl Fn(&CallState) -> bool) {
         self.wait(|shared, task| {
             let call = shared.call(self.id)?;
-            let is_full = call.is_full || call.deferred.is_some();
-            call.writers.extend(is_full.then_some(task));
-            (!is_full).then_some(())
+            let must_wait = must_wait(call);
+            call.writers.extend(must_wait.then_some(task));
+            (!must_wait).then_some(())
         })
         .await;
     }

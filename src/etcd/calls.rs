@@ -69,22 +69,17 @@ impl Calls {
         let id = shared.calls.insert(None);
         let call = Call::new(Rc::clone(&self.shared), id, &opening, now);
         let is_json = call.codec == Codec::Json;
-        let is_stream = call.is_stream;
-        let is_long_stream = opening.method.is_long_stream();
         let is_endless = opening.method.is_endless();
         let is_resumable = opening.retry != Retry::Unknown && is_endless;
         let is_deflectable = opening.retry != Retry::Unknown && !is_endless;
         let login = shared.logins.open(id, opening.token.take());
-        let opened = Some(CallStart::new(&opening, now));
+        let opened = CallStart::new(&opening, now);
         shared.reports.start(opening.method);
         shared.has_new_probe |= matches!(opening.method, Method::HttpHealth(_));
         let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
         let state = CallState {
             opened,
             is_json,
-            is_stream,
-            is_long_stream,
-            is_endless,
             is_resumable,
             is_deflectable,
             first_task,
@@ -339,7 +334,7 @@ impl Calls {
 
     /// Ends the calls that would outlast a drain, so that their clients continue at another node.
     pub fn end_endless(&mut self) {
-        self.end_all(|call| call.is_endless);
+        self.end_all(|call| call.opened.method.is_endless());
     }
 
     /// The same for a connection that is about to end.
@@ -396,8 +391,7 @@ impl Calls {
     /// an error.
     pub fn stop(&mut self) {
         while self.poll_next() {}
-        let open: Vec<CallId> = self.shared.borrow().calls.keys().collect();
-        open.into_iter().for_each(|id| self.shared.borrow_mut().end(id, Status::STOPPED));
+        self.end_all(|_| true);
         self.drop_ended();
     }
 

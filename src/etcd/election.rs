@@ -16,6 +16,7 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, unexpected};
+use crate::codec::Outgoing;
 use crate::messages::{
     CampaignResponse, DeleteRangeRequest, HeaderResponse, KeyValue, LeaderKey, LeaderResponse,
     LeaseGrantRequest, LockResponse, ProclaimRequest, QueueRequest, RangeRequest, ResponseHeader,
@@ -83,11 +84,8 @@ fn withdrawal(place: &LeaderKey) -> Txn {
     let target = CompareTarget::Created(SequenceNumber(place.rev as u64).prev());
     let is_oldest = Compare { start, end: Some(end), target, is: CompareIs::Greater };
     let delete = TxnOp::Delete { key: place.key.to_vec() };
-    if_created(
-        &place.key,
-        place.rev,
-        TxnOp::Txn(Txn { compares: vec![is_oldest], else_ops: vec![delete], ..Txn::default() }),
-    )
+    let unless_oldest = Txn { compares: vec![is_oldest], else_ops: vec![delete], ..Txn::default() };
+    if_created(&place.key, place.rev, TxnOp::Txn(unless_oldest))
 }
 
 /// The range that has only this key.
@@ -115,13 +113,9 @@ async fn next_change(call: &Call, range: (Vec<u8>, Vec<u8>), after: i64) -> Resu
     let range = Rc::new(range);
     let mut from = SequenceNumber(after as u64).next();
     let _held = call.hold(range.0.len() + range.1.len());
-    let wait_ms = WAIT_MS;
     loop {
-        let wait_ms = wait_ms.min(crate::timeout::remaining_ms(call)?);
-        let range = Rc::clone(&range);
-        let (with_previous, has_begun) = (false, false);
-        let ask = Ask::Watch { from, wait_ms, max_bytes: 1, range, with_previous, has_begun };
-        match call.ask(ask).await {
+        let wait_ms = WAIT_MS.min(crate::timeout::remaining_ms(call)?);
+        match call.ask(Ask::first_change(Rc::clone(&range), from, wait_ms)).await {
             Ok(Response::Changes { changes, .. }) => match changes.changes.first() {
                 Some(change) => return Ok(change.seq.0 as i64),
                 None => from = from.max(changes.through.next()),
@@ -206,8 +200,10 @@ pub(crate) async fn unlock(
     call: &Call,
     UnlockRequest { key }: UnlockRequest,
 ) -> Result<HeaderResponse, Status> {
-    let deleted =
-        kv::delete_range(call, DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await?;
+    let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+    let Outgoing::Whole(deleted) = kv::serve_delete_range(call, request).await? else {
+        return Err(unexpected());
+    };
     Ok(HeaderResponse { header: deleted.header })
 }
 

@@ -2,13 +2,6 @@
 //!
 //! As in Go, a flag has one or two dashes, and the last of two equal flags counts. Its value
 //! follows `=`, or is the next word. A switch never takes the next word.
-//!
-//! | Module | Content |
-//! |---|---|
-//! | [`table`] | Every flag of etcd, and whether it is translated, ignored, or refused |
-//! | `ignored` | The ignored flags, with their reasons |
-//! | `config_file`, `yaml` | Parse the text of `--config-file` |
-//! | `excerpt` | Shortens and escapes the text that a message quotes |
 
 mod config_file;
 mod excerpt;

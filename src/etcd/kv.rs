@@ -78,17 +78,6 @@ pub(crate) async fn serve_delete_range(
     })
 }
 
-/// A delete without `prev_kv`, for other calls.
-pub(crate) async fn delete_range(
-    call: &Call,
-    request: DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, Status> {
-    match serve_delete_range(call, request).await? {
-        Outgoing::Whole(response) => Ok(response),
-        Outgoing::InPieces(_) => Err(unexpected()),
-    }
-}
-
 /// KV.Txn.
 pub(crate) async fn serve_txn(
     call: &Call,

@@ -7,37 +7,6 @@
 //!  Output ◀─────────────────────────┴───────────────────── replies ◀──────────────────────┘
 //! ```
 //!
-//! | module | what |
-//! |---|---|
-//! | [`messages`] | etcd's messages, as protobuf and as JSON |
-//! | [`flags`] | etcd's flags, variables, and config file |
-//! | `json` | the JSON form of a field |
-//! | `transport` | [`EtcdPort`]: gRPC, JSON over HTTP/1.1, and WebSockets, without a socket |
-//! | `method` | the table of all calls |
-//! | `route` | maps an HTTP request to a call, or refuses it |
-//! | `codec` | where the messages of a body begin and end |
-//! | `status` | etcd's errors |
-//! | `calls` | `Calls`: the calls of one connection, and their tasks |
-//! | `call` | what a task can wait for |
-//! | `ask` | what a task can ask of the node |
-//! | `memory` | how much the tasks of all connections may keep |
-//! | `port` | the interface to the node |
-//! | `outage` | calls at a node that is starting or has no leader |
-//! | `timeout` | the time limit that a client sets for a call that waits |
-//! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
-//! | `count_cache` | the counts of the ranges that a client reads in pages |
-//! | `watch`, `events` | streams of watches; changes as events |
-//! | `encoded_events` | one encoding of the same events for all watchers |
-//! | `login`, `token` | the user of a call; the token that Authenticate returns |
-//! | `users`, `roles` | the other calls of the service Auth |
-//! | `election` | the services Lock and Election |
-//! | `members` | the service Cluster |
-//! | `lease`, `cluster`, `alarm`, `snapshot`, `health` | the other services |
-//! | `version` | the version of etcd that a node reports |
-//! | `probe` | the pages `/health`, `/livez`, and `/readyz` |
-//! | `observer` | the outcomes of calls, for metrics |
-//! | `bolt` | the file format of a snapshot |
-//!
 //! A *revision* is a sequence number, and every call of the service KV is one transaction. The node
 //! therefore applies its rights, limits, and deadlines to these calls as to all other requests.
 //!
@@ -95,8 +64,7 @@ pub(crate) use calls::Calls;
 pub(crate) use codec::{Codec, Rope};
 pub use deflection::Availability;
 pub use encoded_events::EncodedEvents;
-pub use observer::WatchFigure;
-pub use observer::{CallObserver, GrpcMethod};
+pub use observer::{CallObserver, GrpcMethod, WatchFigure};
 pub use port::{
     Api, ApiSettings, AuditEvent, NodeMemory, NodePort, NodeView, ScratchFile, ScratchJob,
 };

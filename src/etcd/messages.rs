@@ -3,6 +3,8 @@
 //! A `oneof` is written as several optional fields, which is the same in protobuf and in JSON.
 //! Messages with equal fields share a type.
 
+#![expect(missing_docs, reason = "etcd defines the messages and their fields")]
+
 use crate::json::{Json, read_field, write_field};
 use bytes::Bytes;
 
@@ -26,11 +28,10 @@ impl<T: prost::Message + Json> Message for T {}
 /// A field is `[its attributes for prost] name: Type`, then `= "name"` if its name in JSON differs,
 /// and `; NAMES` for an enum.
 macro_rules! messages {
-    ($($(#[$doc:meta])+ $name:ident { $([$($prost:tt)*] $field:ident: $type:ty $(= $json:literal)? $(; $names:ident)?,)* })*) => {$(
-        $(#[$doc])+
+    ($($(#[$doc:meta])* $name:ident { $([$($prost:tt)*] $field:ident: $type:ty $(= $json:literal)? $(; $names:ident)?,)* })*) => {$(
+        $(#[$doc])*
         #[derive(Clone, PartialEq, prost::Message)]
         pub struct $name {$(
-            #[doc = concat!("The field `", stringify!($field), "`.")]
             #[prost($($prost)*)]
             pub $field: $type,
         )*}
@@ -51,14 +52,12 @@ macro_rules! messages {
 }
 
 messages! {
-    /// The header of every response.
     ResponseHeader {
         [uint64, tag = "1"] cluster_id: u64,
         [uint64, tag = "2"] member_id: u64,
         [int64, tag = "3"] revision: i64,
         [uint64, tag = "4"] raft_term: u64,
     }
-    /// A key with its value and history.
     KeyValue {
         [bytes = "bytes", tag = "1"] key: Bytes,
         [int64, tag = "2"] create_revision: i64,
@@ -67,19 +66,15 @@ messages! {
         [bytes = "bytes", tag = "5"] value: Bytes,
         [int64, tag = "6"] lease: i64,
     }
-    /// One change of a key.
     Event {
         [int32, tag = "1"] kind: i32 = "type"; EVENT_TYPES,
         [message, optional, tag = "2"] kv: Option<KeyValue>,
         [message, optional, tag = "3"] prev_kv: Option<KeyValue>,
     }
-    /// A request without fields.
     Empty {}
-    /// A response that has only a header.
     HeaderResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
     }
-    /// KV.Range.
     RangeRequest {
         [bytes = "bytes", tag = "1"] key: Bytes,
         [bytes = "bytes", tag = "2"] range_end: Bytes,
@@ -95,7 +90,6 @@ messages! {
         [int64, tag = "12"] min_create_revision: i64,
         [int64, tag = "13"] max_create_revision: i64,
     }
-    /// The result of KV.Range.
     RangeResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, repeated, tag = "2"] kvs: Vec<KeyValue>,
@@ -106,7 +100,6 @@ messages! {
     RangeStreamResponse {
         [message, optional, tag = "1"] range_response: Option<RangeResponse>,
     }
-    /// KV.Put.
     PutRequest {
         [bytes = "bytes", tag = "1"] key: Bytes,
         [bytes = "bytes", tag = "2"] value: Bytes,
@@ -115,18 +108,15 @@ messages! {
         [bool, tag = "5"] ignore_value: bool,
         [bool, tag = "6"] ignore_lease: bool,
     }
-    /// The result of KV.Put.
     PutResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, optional, tag = "2"] prev_kv: Option<KeyValue>,
     }
-    /// KV.DeleteRange.
     DeleteRangeRequest {
         [bytes = "bytes", tag = "1"] key: Bytes,
         [bytes = "bytes", tag = "2"] range_end: Bytes,
         [bool, tag = "3"] prev_kv: bool,
     }
-    /// The result of KV.DeleteRange.
     DeleteRangeResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [int64, tag = "2"] deleted: i64,
@@ -158,19 +148,16 @@ messages! {
         [int64, tag = "8"] lease: i64,
         [bytes = "bytes", tag = "64"] range_end: Bytes,
     }
-    /// KV.Txn.
     TxnRequest {
         [message, repeated, tag = "1"] compare: Vec<Compare>,
         [message, repeated, tag = "2"] success: Vec<RequestOp>,
         [message, repeated, tag = "3"] failure: Vec<RequestOp>,
     }
-    /// The result of KV.Txn.
     TxnResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [bool, tag = "2"] succeeded: bool,
         [message, repeated, tag = "3"] responses: Vec<ResponseOp>,
     }
-    /// KV.Compact.
     CompactionRequest {
         [int64, tag = "1"] revision: i64,
         [bool, tag = "2"] physical: bool,
@@ -181,7 +168,6 @@ messages! {
         [message, optional, tag = "2"] cancel_request: Option<WatchCancelRequest>,
         [message, optional, tag = "3"] progress_request: Option<Empty>,
     }
-    /// Begins a watch.
     WatchCreateRequest {
         [bytes = "bytes", tag = "1"] key: Bytes,
         [bytes = "bytes", tag = "2"] range_end: Bytes,
@@ -192,7 +178,6 @@ messages! {
         [int64, tag = "7"] watch_id: i64,
         [bool, tag = "8"] fragment: bool,
     }
-    /// Ends a watch.
     WatchCancelRequest {
         [int64, tag = "1"] watch_id: i64,
     }
@@ -207,7 +192,6 @@ messages! {
         [bool, tag = "7"] fragment: bool,
         [message, repeated, tag = "11"] events: Vec<Event>,
     }
-    /// Lease.LeaseGrant.
     LeaseGrantRequest {
         [int64, tag = "1"] ttl: i64 = "TTL",
         [int64, tag = "2"] id: i64 = "ID",
@@ -222,12 +206,10 @@ messages! {
     LeaseId {
         [int64, tag = "1"] id: i64 = "ID",
     }
-    /// Lease.LeaseTimeToLive.
     LeaseTimeToLiveRequest {
         [int64, tag = "1"] id: i64 = "ID",
         [bool, tag = "2"] keys: bool,
     }
-    /// The result of Lease.LeaseTimeToLive.
     LeaseTimeToLiveResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [int64, tag = "2"] id: i64 = "ID",
@@ -235,12 +217,10 @@ messages! {
         [int64, tag = "4"] granted_ttl: i64 = "grantedTTL",
         [bytes = "bytes", repeated, tag = "5"] keys: Vec<Bytes>,
     }
-    /// The result of Lease.LeaseLeases.
     LeaseLeasesResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, repeated, tag = "2"] leases: Vec<LeaseId>,
     }
-    /// A member of the cluster.
     Member {
         [uint64, tag = "1"] id: u64 = "ID",
         [string, tag = "2"] name: String,
@@ -248,16 +228,13 @@ messages! {
         [string, repeated, tag = "4"] client_urls: Vec<String> = "clientURLs",
         [bool, tag = "5"] is_learner: bool = "isLearner",
     }
-    /// Cluster.MemberList.
     MemberListRequest {
         [bool, tag = "1"] linearizable: bool,
     }
-    /// Cluster.MemberAdd.
     MemberAddRequest {
         [string, repeated, tag = "1"] peer_urls: Vec<String> = "peerURLs",
         [bool, tag = "2"] is_learner: bool = "isLearner",
     }
-    /// The result of Cluster.MemberAdd.
     MemberAddResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, optional, tag = "2"] member: Option<Member>,
@@ -273,7 +250,6 @@ messages! {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, repeated, tag = "2"] members: Vec<Member>,
     }
-    /// The result of Maintenance.Status.
     StatusResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [string, tag = "2"] version: String,
@@ -289,18 +265,15 @@ messages! {
         [int64, tag = "12"] db_size_quota: i64 = "dbSizeQuota",
         [message, optional, tag = "13"] downgrade_info: Option<Empty> = "downgradeInfo",
     }
-    /// Maintenance.Alarm.
     AlarmRequest {
         [int32, tag = "1"] action: i32; ALARM_ACTIONS,
         [uint64, tag = "2"] member_id: u64 = "memberID",
         [int32, tag = "3"] alarm: i32; ALARMS,
     }
-    /// One alarm.
     AlarmMember {
         [uint64, tag = "1"] member_id: u64 = "memberID",
         [int32, tag = "2"] alarm: i32; ALARMS,
     }
-    /// The result of Maintenance.Alarm.
     AlarmResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, repeated, tag = "2"] alarms: Vec<AlarmMember>,
@@ -344,7 +317,6 @@ messages! {
         [string, tag = "1"] name: String,
         [message, repeated, tag = "2"] permissions: Vec<Permission>,
     }
-    /// Maintenance.MoveLeader.
     MoveLeaderRequest {
         [uint64, tag = "1"] target_id: u64 = "targetID",
     }
@@ -353,12 +325,10 @@ messages! {
         [string, tag = "1"] name: String,
         [string, tag = "2"] password: String,
     }
-    /// The result of Auth.Authenticate.
     AuthenticateResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [string, tag = "2"] token: String,
     }
-    /// The result of Auth.AuthStatus.
     AuthStatusResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [bool, tag = "2"] enabled: bool,
@@ -371,22 +341,18 @@ messages! {
     RoleRequest {
         [string, tag = "1"] role: String,
     }
-    /// The options of Auth.UserAdd.
     UserAddOptions {
         [bool, tag = "1"] no_password: bool,
     }
-    /// Auth.UserAdd.
     UserAddRequest {
         [string, tag = "1"] name: String,
         [string, tag = "2"] password: String,
         [message, optional, tag = "3"] options: Option<UserAddOptions>,
     }
-    /// Auth.UserGrantRole.
     UserGrantRoleRequest {
         [string, tag = "1"] user: String,
         [string, tag = "2"] role: String,
     }
-    /// Auth.UserRevokeRole.
     UserRevokeRoleRequest {
         [string, tag = "1"] name: String,
         [string, tag = "2"] role: String,
@@ -407,17 +373,14 @@ messages! {
         [bytes = "bytes", tag = "2"] key: Bytes,
         [bytes = "bytes", tag = "3"] range_end: Bytes,
     }
-    /// The result of Auth.RoleGet.
     RoleGetResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, repeated, tag = "2"] perm: Vec<Permission>,
     }
-    /// Auth.RoleGrantPermission.
     RoleGrantPermissionRequest {
         [string, tag = "1"] name: String,
         [message, optional, tag = "2"] perm: Option<Permission>,
     }
-    /// Auth.RoleRevokePermission.
     RoleRevokePermissionRequest {
         [string, tag = "1"] role: String,
         [bytes = "bytes", tag = "2"] key: Bytes,
@@ -430,12 +393,10 @@ messages! {
         [int64, tag = "2"] lease: i64,
         [bytes = "bytes", tag = "3"] value: Bytes,
     }
-    /// The result of Lock.Lock.
     LockResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [bytes = "bytes", tag = "2"] key: Bytes,
     }
-    /// Lock.Unlock.
     UnlockRequest {
         [bytes = "bytes", tag = "1"] key: Bytes,
     }
@@ -446,7 +407,6 @@ messages! {
         [int64, tag = "3"] rev: i64,
         [int64, tag = "4"] lease: i64,
     }
-    /// The result of Election.Campaign.
     CampaignResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, optional, tag = "2"] leader: Option<LeaderKey>,

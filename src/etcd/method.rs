@@ -6,7 +6,7 @@ use crate::probe::Probe;
 macro_rules! methods {
     ($($name:ident $grpc:literal $($json:literal)|*;)*) => {
         /// A call of the API.
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
         pub(crate) enum Method {
             $($name,)*
             /// `GET /version`.
@@ -15,6 +15,7 @@ macro_rules! methods {
             HttpHealth(Probe),
             /// `GET /metrics`.
             Metrics,
+            #[default]
             Unknown,
         }
 

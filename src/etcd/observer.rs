@@ -110,9 +110,9 @@ impl Drop for Counted {
 }
 
 /// The start of a call.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct CallStart {
-    method: Method,
+    pub method: Method,
     at: Nanos,
     timeout_ns: u64,
 }

@@ -151,14 +151,8 @@ impl Read {
 
     pub fn op(self) -> TxnOp {
         let Self { keys: (start, end), limit, keys_only, count, snapshot, .. } = self;
-        TxnOp::Read {
-            start,
-            end,
-            limit: u32::try_from(limit).unwrap_or(0),
-            keys_only,
-            count,
-            snapshot,
-        }
+        let limit = u32::try_from(limit).unwrap_or(0);
+        TxnOp::Read { start, end, limit, keys_only, count, snapshot }
     }
 
     /// Reads one page, and returns it with the last sequence number.

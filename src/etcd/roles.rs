@@ -54,12 +54,12 @@ pub(crate) fn is_invalid(key: &[u8], range_end: &[u8]) -> bool {
 }
 
 pub(crate) fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
-    let (start, end) = match range_end {
-        [] => (key, &[key, b"\0"].concat()[..]),
-        EDGE => (if key == EDGE { &[][..] } else { key }, &[][..]),
-        end => (if key == EDGE { &[][..] } else { key }, end),
-    };
-    KeyRange { start: start.to_vec(), end: end.to_vec() }
+    let start = if key == EDGE { &[][..] } else { key };
+    match range_end {
+        [] => KeyRange::new(key, &[key, b"\0"].concat()),
+        EDGE => KeyRange::new(start, b""),
+        end => KeyRange::new(start, end),
+    }
 }
 
 /// Converts a role's permissions back to the form in which a client has granted them.

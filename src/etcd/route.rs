@@ -52,8 +52,7 @@ pub fn is_browser<'a>(header: impl Fn(&'static str) -> Option<&'a [u8]>) -> bool
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Opening {
     pub(crate) method: Method,
-    /// The form of its bodies.
-    pub codec: Codec,
+    pub(crate) codec: Codec,
     pub(crate) timeout_ns: u64,
     /// The timeout that the client has sent, without a default or a maximum.
     pub(crate) limit_ns: Option<u64>,

@@ -10,28 +10,19 @@ use std::borrow::Cow;
 
 /// The status codes of gRPC that are used here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "gRPC defines the codes")]
 pub enum Code {
-    /// Success.
     Ok = 0,
     /// An error of a lock or an election.
     Unknown = 2,
-    /// The request is invalid in every state.
     InvalidArgument = 3,
-    /// The client's time limit has passed.
     DeadlineExceeded = 4,
-    /// The lease does not exist.
     NotFound = 5,
-    /// The user may not do this.
     PermissionDenied = 7,
-    /// A limit is reached.
     ResourceExhausted = 8,
-    /// The state does not allow this.
     FailedPrecondition = 9,
-    /// The revision or the TTL is out of range.
     OutOfRange = 11,
-    /// BeachDB does not have this call.
     Unimplemented = 12,
-    /// A fault of the server.
     Internal = 13,
     /// Another node, or a later attempt, may succeed.
     Unavailable = 14,

@@ -187,15 +187,7 @@ async fn ask_for_floor(
     translate: impl Fn(Refusal) -> Status,
 ) -> Result<SequenceNumber, Status> {
     loop {
-        let range = Rc::clone(&range);
-        let ask = Ask::Watch {
-            from: SequenceNumber::ZERO,
-            wait_ms: 0,
-            max_bytes: 1,
-            range,
-            with_previous: false,
-            has_begun: false,
-        };
+        let ask = Ask::first_change(Rc::clone(&range), SequenceNumber::ZERO, 0);
         match call.ask_or(ask, &translate).await {
             Ok(Response::Changes { floor, .. }) => return Ok(floor),
             Ok(_) => return Err(unexpected()),

@@ -42,7 +42,7 @@ mod batch;
 #[rustfmt::skip]
 mod client;
 #[cfg(test)]
-mod dissector;
+mod dissector_tests;
 #[rustfmt::skip]
 mod peer;
 #[cfg(test)]

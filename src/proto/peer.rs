@@ -158,38 +158,29 @@ impl PeerHello {
 
 /// The reply to HELLO: the identity of the node that was dialed.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(missing_docs, reason = "the other fields are those of `PeerHello`")]
 pub struct PeerWelcome {
     /// The version to speak from here on; not 0.
     pub version: u8,
-    /// As [`PeerHello::features`].
     pub features: u64,
-    /// The sender's identity. Its node number is not 0.
     pub replica: ReplicaId,
-    /// As [`PeerHello::blank`].
     pub blank: bool,
     /// The incarnation under which its membership knows the node that dialed; 0 = it is no member
     /// there.
     pub known: u64,
-    /// As [`PeerHello::cluster_uid`].
     pub cluster_uid: ClusterUid,
-    /// As [`PeerHello::cluster`].
     pub cluster: String,
-    /// As [`PeerHello::peer_address`].
     pub peer_address: String,
-    /// As [`PeerHello::client_address`].
     pub client_address: String,
-    /// As [`PeerHello::software`].
     pub software: String,
 }
 
 /// The reply to PING: what may have changed since HELLO.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[expect(missing_docs, reason = "the fields are those of `PeerWelcome`")]
 pub struct PeerPong {
-    /// As [`PeerHello::blank`].
     pub blank: bool,
-    /// As [`PeerWelcome::known`].
     pub known: u64,
-    /// As [`PeerHello::cluster_uid`].
     pub cluster_uid: ClusterUid,
 }
 

@@ -23,17 +23,6 @@ pub enum TraceRequest {
 }
 
 impl TraceRequest {
-    /// What the kind is called.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Events => "events",
-            Self::Slow => "slow log",
-            Self::Request(_) => "request",
-            Self::Clients => "clients",
-        }
-    }
-
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         let (kind, id) = match self {
             Self::Events => (EVENTS, 0),

@@ -11,7 +11,7 @@
 
 use super::rope::RopeWriter;
 use super::{Codec, IN_STREAM, Rope};
-use crate::call::{Call, CallId, Shared, Work};
+use crate::call::{Call, Work};
 use crate::json::Json;
 use crate::messages::Message;
 use crate::{Code, Output, Status};
@@ -234,25 +234,24 @@ impl<P: Pages> PagedList<P> {
 /// The exclusive right to send on a call. Other tasks' responses wait until [`Sender::finish`].
 pub(crate) struct Sender {
     pub call: Call,
-    id: CallId,
 }
 
 impl Sender {
     /// Waits until no other task has this right.
     pub async fn new(call: &Call) -> Self {
         call.writable().await;
-        let shared = &mut *call.shared();
-        let id = shared.tasks.running().call;
-        shared.call(id).into_iter().for_each(|state| state.deferred = Some(Vec::new()));
-        Self { call: call.clone(), id }
+        if let Some(state) = call.shared().call(call.id()) {
+            state.deferred = Some(Vec::new());
+        }
+        Self { call: call.clone() }
     }
 
     fn output(&self, output: Output) {
         let shared = &mut *self.call.shared();
-        if let Some(state) = shared.call(self.id) {
+        if let Some(state) = shared.call(self.call.id()) {
             state.is_full = true;
             state.has_sent = true;
-            shared.outputs.push_back((self.id, output));
+            shared.outputs.push_back((self.call.id(), output));
         }
     }
 
@@ -266,22 +265,14 @@ impl Sender {
 
     /// Waits until the client has taken them.
     pub async fn writable(&self) {
-        let is_writable = |shared: &mut Shared, task| {
-            let state = shared.call(self.id)?;
-            if !state.is_full {
-                return Some(());
-            }
-            state.writers.push(task);
-            None
-        };
-        self.call.wait(is_writable).await;
+        self.call.wait_to_write(|call| call.is_full).await;
     }
 
     /// Lets the other tasks send again.
     pub fn finish(self) {
         let deferred = {
             let shared = &mut *self.call.shared();
-            let Some(state) = shared.call(self.id) else { return };
+            let Some(state) = shared.call(self.call.id()) else { return };
             let deferred = state.deferred.take();
             let writers = std::mem::take(&mut state.writers);
             shared.ready.extend(writers);

@@ -99,15 +99,7 @@ impl Tombstones {
 }
 
 async fn changes_of(call: &Call, revision: SequenceNumber) -> Result<Vec<Change>, Status> {
-    // A reply has at least one whole revision.
-    let ask = Ask::Watch {
-        from: revision,
-        wait_ms: 0,
-        max_bytes: 1,
-        range: Rc::default(),
-        with_previous: false,
-        has_begun: false,
-    };
+    let ask = Ask::first_change(Rc::default(), revision, 0);
     let Response::Changes { changes, .. } = call.ask(ask).await? else { return Err(unexpected()) };
     Ok(changes.changes.into_iter().filter(|change| change.seq == revision).collect())
 }

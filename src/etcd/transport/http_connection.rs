@@ -47,17 +47,15 @@ pub enum Syntax {
 
 /// The reason why the end of a body cannot be found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "each variant has its message")]
 pub enum FramingError {
-    /// `Content-Length` is malformed.
     #[error("the Content-Length is not a number")]
     BadLength,
     /// The head has two lengths, or a coding that HTTP/1.0 lacks.
     #[error("the length of the request body is ambiguous")]
     AmbiguousLength,
-    /// `Transfer-Encoding` is not `chunked`.
     #[error("the only supported transfer coding is chunked")]
     UnknownCoding,
-    /// A chunk or a trailer is malformed.
     #[error("the request body is not chunked as its header says")]
     BadChunk,
 }

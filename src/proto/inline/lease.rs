@@ -1,18 +1,5 @@
 //! The command LEASE, a PUT with a lease, and their replies.
 //!
-//! ```text
-//! LEASE GRANT 30s             LEASE 7 ttl_ms=30000 remaining_ms=30000
-//!                             END count=1 seq=7
-//! PUT job/1 me LEASE 7        PUT
-//!                             END then seq=9
-//! LEASE GET 7                 LEASE 7 ttl_ms=30000 remaining_ms=21500
-//!                               KEY job/1
-//!                             END count=1 seq=9
-//! LEASE RENEW 7 8             LEASE 7 ttl_ms=30000 remaining_ms=30000
-//!                             NOT_FOUND 8
-//!                             END count=2 seq=10
-//! ```
-//!
 //! Only a transaction can attach a key to a lease, so such a PUT is sent and answered as a TXN.
 
 use super::{InlineError, InlineRequest, parse_condition};

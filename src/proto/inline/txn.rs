@@ -1,18 +1,5 @@
-//! The command TXN: a transaction on one line, and its reply.
-//!
-//! ```text
-//! TXN if tide = high; put tide low; scan surf/*; else; get tide
-//!
-//! PUT                                       a line for each executed operation
-//! READ count=1                              more=true: the range has further entries;
-//!                                           total=N: all its keys, if counted
-//!   ENTRY surf/1 up seq=4 version=1 created=4
-//! END then seq=12                           then or else: what was executed; seq: of all changes
-//! ```
-//!
-//! Other operations: `DEL count=N`, with the number of keys that had a value, and `TXN then` or
-//! `TXN else`, followed by the lines of that transaction. What belongs to an operation is indented
-//! by two spaces more. So only the last line begins with `END`.
+//! The command TXN: a transaction on one line, and its reply. What belongs to an operation is
+//! indented, so only the last line of a reply begins with `END`.
 
 use super::{InlineError, InlineRequest};
 use crate::Opcode;

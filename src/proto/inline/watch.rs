@@ -1,15 +1,4 @@
 //! The command WATCH: the changes of a key, a prefix, or a range, and their text.
-//!
-//! ```text
-//! WATCH tide                    the next change of a key
-//! WATCH job/* FROM 42           every change of a prefix from a sequence number on
-//! WATCH a c                     a range, without its end; each may be "" for open
-//!
-//! PUT tide low seq=12 version=3 created=4
-//! DEL tide seq=13
-//! DELRANGE job/ job0 seq=14
-//! END count=3 next=15           next: for FROM, to miss nothing
-//! ```
 
 use super::{InlineError, InlineRequest, hint};
 use crate::multi_get::check_key;

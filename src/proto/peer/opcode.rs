@@ -9,40 +9,24 @@ pub(crate) const FIRST_PEER_OPCODE: u8 = 0x40;
 opcodes! {
     /// What a peer frame is. Its byte is the frame's opcode; the replies to HELLO and PING have
     /// [`REPLY_BIT`] added.
+    #[expect(missing_docs, reason = "`PeerFrame` and `Body` describe the frames")]
     PeerOpcode {
-        /// The first frame from the node that opened the connection.
         Hello = 0x40 "HELLO";
-        /// See [`Body::PreVote`].
         PreVote = 0x41 "PRE_VOTE";
-        /// See [`Body::PreVoteReply`].
         PreVoteReply = 0x42 "PRE_VOTE_REPLY";
-        /// See [`Body::Vote`].
         Vote = 0x43 "VOTE";
-        /// See [`Body::VoteReply`].
         VoteReply = 0x44 "VOTE_REPLY";
-        /// See [`Body::Append`].
         Append = 0x45 "APPEND";
-        /// See [`Body::AppendReply`].
         AppendReply = 0x46 "APPEND_REPLY";
-        /// See [`Body::ReadIndex`].
         ReadIndex = 0x47 "READ_INDEX";
-        /// See [`Body::ReadIndexReply`].
         ReadIndexReply = 0x48 "READ_INDEX_REPLY";
-        /// See [`Body::Snapshot`].
         Snapshot = 0x49 "SNAPSHOT";
-        /// See [`Body::SnapshotReply`].
         SnapshotReply = 0x4a "SNAPSHOT_REPLY";
-        /// See [`Body::TransferNow`].
         TransferNow = 0x4b "TRANSFER_NOW";
-        /// See [`PeerFrame::Begin`](super::PeerFrame::Begin).
         Begin = 0x4c "BEGIN";
-        /// Is the connection alive?
         Ping = 0x4d "PING";
-        /// See [`PeerFrame::Cluster`](super::PeerFrame::Cluster).
         Cluster = 0x4e "CLUSTER";
-        /// See [`Body::Propose`].
         Propose = 0x4f "PROPOSE";
-        /// See [`Body::ProposeReply`].
         ProposeReply = 0x50 "PROPOSE_REPLY";
     }
 }
