@@ -62,7 +62,8 @@ pub enum InlineCommand {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(missing_docs, reason = "the fields are those of `Request`")]
 pub enum InlineRequest {
-    Ping,
+    /// A request that borrows nothing.
+    Plain(Request<'static>),
     Get {
         key: Vec<u8>,
     },
@@ -86,14 +87,8 @@ pub enum InlineRequest {
         start: Vec<u8>,
         end: Vec<u8>,
     },
-    /// LEASE, except for RENEW.
-    Lease(LeaseRequest<'static>),
     /// LEASE RENEW, with the ids as a frame has them.
     Renew(Vec<[u8; 8]>),
-    Status,
-    Stats,
-    Members,
-    Regions,
     Auth {
         user: String,
         token: UserToken,
@@ -182,16 +177,16 @@ pub fn parse(line: &[u8]) -> Result<InlineCommand, InlineError> {
 
 fn parse_command(command: &Token, args: &[Token]) -> Result<InlineCommand, InlineError> {
     let no_args = |usage, request| match args {
-        [] => Ok(request),
+        [] => Ok(InlineRequest::Plain(request)),
         _ => Err(InlineError::Usage { usage, many: false }),
     };
     let word = if command.quoted { Vec::new() } else { command.bytes.to_ascii_uppercase() };
     let request = match word.as_slice() {
-        b"PING" => no_args("PING", InlineRequest::Ping)?,
-        b"STATUS" => no_args("STATUS", InlineRequest::Status)?,
-        b"STATS" => no_args("STATS", InlineRequest::Stats)?,
-        b"MEMBERS" => no_args("MEMBERS", InlineRequest::Members)?,
-        b"REGIONS" => no_args("REGIONS", InlineRequest::Regions)?,
+        b"PING" => no_args("PING", Request::Ping)?,
+        b"STATUS" => no_args("STATUS", Request::Status)?,
+        b"STATS" => no_args("STATS", Request::Stats)?,
+        b"MEMBERS" => no_args("MEMBERS", Request::Members)?,
+        b"REGIONS" => no_args("REGIONS", Request::Regions)?,
         b"AUTH" => parse_auth(args)?,
         b"GET" => parse_get(args)?,
         b"MGET" => parse_mget(args)?,
@@ -363,7 +358,7 @@ impl InlineRequest {
     #[must_use]
     pub fn as_request(&self) -> Request<'_> {
         match self {
-            Self::Ping => Request::Ping,
+            Self::Plain(request) => *request,
             Self::Get { key } => Request::Get { key, snapshot: SequenceNumber::ZERO },
             Self::StaleGet { key } => Request::StaleGet { key, snapshot: SequenceNumber::ZERO },
             Self::MultiGet(keys) => Request::MultiGet(keys.as_request(SequenceNumber::ZERO)),
@@ -385,12 +380,7 @@ impl InlineRequest {
                 let max_bytes = 0;
                 Request::Watch { from, wait_ms, max_bytes, start, end }
             }
-            Self::Lease(request) => Request::Lease(*request),
             Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
-            Self::Status => Request::Status,
-            Self::Stats => Request::Stats,
-            Self::Members => Request::Members,
-            Self::Regions => Request::Regions,
             Self::Auth { user, token } => {
                 Request::Auth(AuthRequest { user, token: Secret(token.reveal().as_bytes()) })
             }

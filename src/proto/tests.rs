@@ -331,7 +331,7 @@ fn inline_commands_parse_in_any_case_with_quotes_and_escapes() {
         InlineCommand::Request(r) => r,
         other => panic!("{other:?}"),
     };
-    assert_eq!(request(b"ping\r\n"), InlineRequest::Ping);
+    assert_eq!(request(b"ping\r\n"), InlineRequest::Plain(Request::Ping));
     assert_eq!(request(b"GET k\n"), InlineRequest::Get { key: b"k".to_vec() });
     assert_eq!(request(b"GET k stale"), InlineRequest::StaleGet { key: b"k".to_vec() });
     assert_eq!(request(b"get \"a b\\x00\""), InlineRequest::Get { key: b"a b\0".to_vec() });

@@ -4,7 +4,7 @@
 
 use super::{InlineError, InlineRequest, parse_condition};
 use crate::text::{self, Token};
-use crate::{LeaseInfo, LeaseReply, LeaseRequest, Opcode};
+use crate::{LeaseInfo, LeaseReply, LeaseRequest, Opcode, Request};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
 use beachdb_base::txn::{Compare, Txn, TxnOp};
@@ -36,7 +36,7 @@ pub(super) fn parse(args: &[Token]) -> Result<InlineRequest, InlineError> {
         }
         _ => return Err(InlineError::Usage { usage: USAGE, many: false }),
     };
-    Ok(InlineRequest::Lease(request))
+    Ok(InlineRequest::Plain(Request::Lease(request)))
 }
 
 /// `words` follow the value, and the one at `at` is LEASE. A condition may be before or after the
@@ -108,7 +108,7 @@ pub(super) fn render(out: &mut Vec<u8>, reply: &LeaseReply) {
 mod tests {
     use super::super::{InlineCommand, parse, render};
     use super::*;
-    use crate::{LeaseIds, Request, Response};
+    use crate::{LeaseIds, Response};
     use beachdb_base::SequenceNumber;
     use bytes::Bytes;
 

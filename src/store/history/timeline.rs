@@ -15,6 +15,7 @@
 //! - The numbers of the marks strictly ascend.
 //! - Rows below the history floor are deleted. A chunk stays in memory while a read may need it.
 
+use crate::apply::row_name;
 use crate::session::RowError;
 use beachdb_base::timeline::{TimeMark, TimelineView};
 use beachdb_base::{InternalOp, SequenceNumber};
@@ -37,12 +38,6 @@ pub struct Timeline {
     /// By the first sequence number divided by [`CHUNK_BITS`].
     chunks: BTreeMap<u64, [u8; CHUNK_BYTES]>,
     marks: Vec<TimeMark>,
-}
-
-fn row_name(kind: u8, number: u64) -> [u8; 9] {
-    let mut name = [kind; 9];
-    name[1..].copy_from_slice(&number.to_be_bytes());
-    name
 }
 
 /// The chunk, the byte, and the mask of a sequence number's bit.
