@@ -15,7 +15,7 @@ use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{Counters, Gauges, process_metrics};
 use crate::observation::limit_hits::Limit;
 use crate::observation::metrics::etcd::{self, CallCounts};
-use crate::observation::metrics::{Scrape, node_metrics};
+use crate::observation::metrics::{Metric, Scrape, node_metrics};
 use crate::peers::Peers;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, NodeId, SequenceNumber};
@@ -243,19 +243,15 @@ impl Context {
         self.calls.write(&mut out);
         if let Some(audit) = &self.audit {
             let dropped = audit.queue().dropped();
-            out.audit_lines_dropped(dropped.actions, dropped.refusals);
+            out.of(Metric::AuditLinesDropped, "action", dropped.actions);
+            out.of(Metric::AuditLinesDropped, "refusal", dropped.refusals);
         }
         self.peers.metrics(self.now, self.service.standing(), &mut out);
         let node = self.service.node();
         let (status, stats) = (node.status(self.now), node.stats(self.now));
         node_metrics(&mut out, node, &status, &stats);
-        out.space(stats.engine.space);
-        out.split_data(status.rivals.len(), &node.differing_members());
         etcd::add_node(&mut out, node, &status, &stats, self.etcd.settings.version);
-        if let Some(bytes) = self.system.virtual_bytes() {
-            etcd::add_virtual_memory(&mut out, bytes);
-        }
-        process_metrics(&mut out, self.started, self.system.usage());
+        process_metrics(&mut out, self.started, &*self.system);
         out.page()
     }
 

@@ -1,7 +1,7 @@
 //! [`LimitHits`]: counts why the server has refused, delayed, or disconnected clients.
 
 use crate::clients::refused_clients::refusal_json;
-use crate::observation::metrics::Scrape;
+use crate::observation::metrics::{Metric, Scrape};
 use beachdb_base::Nanos;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -84,7 +84,7 @@ impl LimitHits {
 
     pub fn metrics(&self, out: &mut Scrape) {
         for (limit, label) in LIMITS {
-            out.limit_hits(label, self.0[limit as usize].count);
+            out.of(Metric::LimitHits, label, self.0[limit as usize].count);
         }
     }
 

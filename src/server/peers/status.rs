@@ -3,10 +3,11 @@
 use super::dial_state::Dial;
 use super::dialing::Peer;
 use super::{Kind, Peers, Socket, Standing};
-use crate::observation::metrics::{Metric, Scrape, etcd, seconds};
+use crate::observation::metrics::{Metric, Scrape, Value, etcd, seconds};
 use beachdb_base::{Nanos, NodeId};
 use beachdb_proto::documents::LinkStatus;
 use beachdb_proto::peer::Lane;
+use std::fmt::Display;
 
 impl Peers {
     /// Every lane to every peer.
@@ -62,23 +63,17 @@ impl Peers {
     /// ids and could create any number of series.
     pub fn metrics(&self, now: Nanos, standing: &dyn Standing, out: &mut Scrape) {
         let inbound = self.sockets.values().filter_map(Socket::dialer).count();
-        let c = &self.counts;
-        let figures = [
-            (Metric::PeerInbound, inbound as u64),
-            (Metric::PeerSent, c.sent),
-            (Metric::PeerReceived, c.received),
-            (Metric::PeerSentBytes, c.bytes_out),
-            (Metric::PeerReceivedBytes, c.bytes_in),
-            (Metric::PeerNoLink, c.dropped_no_link),
-            (Metric::PeerFull, c.dropped_full),
-            (Metric::PeerDials, c.dials),
-            (Metric::PeerDialsFailed, c.dials_failed),
-            (Metric::PeerAccepted, c.accepted),
-            (Metric::PeerRefused, c.refused),
-        ];
-        for (metric, value) in figures {
-            out.set(metric, value);
-        }
+        out.set(Metric::PeerInbound, inbound as u64);
+        out.set(Metric::PeerSent, self.counts.sent);
+        out.set(Metric::PeerReceived, self.counts.received);
+        out.set(Metric::PeerSentBytes, self.counts.bytes_out);
+        out.set(Metric::PeerReceivedBytes, self.counts.bytes_in);
+        out.set(Metric::PeerNoLink, self.counts.dropped_no_link);
+        out.set(Metric::PeerFull, self.counts.dropped_full);
+        out.set(Metric::PeerDials, self.counts.dials);
+        out.set(Metric::PeerDialsFailed, self.counts.dials_failed);
+        out.set(Metric::PeerAccepted, self.counts.accepted);
+        out.set(Metric::PeerRefused, self.counts.refused);
 
         for (node, peer) in self.peers.iter().filter(|(node, _)| standing.known(**node) != 0) {
             let slots = Lane::ALL.into_iter().map(|lane| peer.slot(lane));
@@ -87,13 +82,12 @@ impl Peers {
         }
 
         for link in self.status(now).iter().filter(|link| standing.known(NodeId(link.node)) != 0) {
-            let lane = Lane::ALL.into_iter().find(|lane| lane.name() == link.lane);
-            let labels = (link.node.into(), lane.expect("the name of a lane").name().into());
-            out.of_both(Metric::LinkUp, labels, link.is_up().into());
-            out.of_both(Metric::LinkQueued, labels, link.queued_bytes);
-            out.of_both(Metric::LinkSlow, labels, link.slow.into());
+            let labels: &[&dyn Display] = &[&link.node, &link.lane];
+            out.add(Metric::LinkUp, labels, Value::Whole(link.is_up().into()));
+            out.add(Metric::LinkQueued, labels, Value::Whole(link.queued_bytes));
+            out.add(Metric::LinkSlow, labels, Value::Whole(link.slow.into()));
             if let Some(us) = link.round_trip_us {
-                out.of_both_real(Metric::LinkRoundTrip, labels, seconds(us * 1_000));
+                out.add(Metric::LinkRoundTrip, labels, Value::Real(seconds(us * 1_000)));
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Converts the figures of a node to samples.
 
-use super::{BOUNDS, Label, Metric, Scrape, seconds};
+use super::{BOUNDS, Metric, Scrape, Value, seconds};
 use beachdb_base::trace::Stage;
 use beachdb_engine::EngineStats;
 use beachdb_node::{BusyReason, EngineReport, Node};
@@ -28,14 +28,12 @@ pub fn node_metrics(out: &mut Scrape, node: &Node, status: &Status, stats: &Stat
         requests(out, counters);
     }
     for (opcode, outcome, count) in node.outcomes().iter() {
-        out.of_both(Metric::Requests, (opcode.into(), outcome.into()), count);
+        out.add(Metric::Requests, &[&opcode, &outcome], Value::Whole(count));
     }
     out.set(Metric::QueueRequests, stats.queue.requests);
     out.set(Metric::QueueBytes, stats.queue.bytes);
     for stage in Stage::ALL {
-        let label = Some(Label::Word(stage.name()));
-        let counts = node.stages().split(stage, &BOUNDS);
-        out.histogram(Metric::StageTime, label, counts, node.stages().sum_ns(stage));
+        out.add(Metric::StageTime, &[&stage.name()], stage_times(node, stage));
     }
     snapshots(out, &status.snapshots);
     copies(out, status);
@@ -45,6 +43,19 @@ pub fn node_metrics(out: &mut Scrape, node: &Node, status: &Status, stats: &Stat
     out.set(Metric::HeldSnapshots, held.max(stats.reads.wire_snapshots));
     tree(out, engine);
     reads(out, engine);
+
+    for (kind, bytes) in stats.engine.space.kinds() {
+        out.of(Metric::Space, kind, bytes);
+    }
+    out.set(Metric::Rivals, status.rivals.len() as u64);
+    for member in node.differing_members() {
+        out.of(Metric::ReplicaDiffers, member, 1);
+    }
+}
+
+pub(super) fn stage_times(node: &Node, stage: Stage) -> Value {
+    let stages = node.stages();
+    Value::Buckets { counts: stages.split(stage, &BOUNDS), sum_ns: stages.sum_ns(stage) }
 }
 
 fn raft(out: &mut Scrape, node: &Node, tally: &Tally) {
@@ -84,8 +95,7 @@ fn log(out: &mut Scrape, node: &Node, tally: &Tally) {
     out.set(Metric::LogMemory, log.memory_bytes);
     out.set(Metric::LogSyncs, log.syncs);
     out.set(Metric::LogWritten, tally.log_written_bytes);
-    let syncs = node.stages().split(Stage::Sync, &BOUNDS);
-    out.histogram(Metric::LogSyncTime, None, syncs, node.stages().sum_ns(Stage::Sync));
+    out.add(Metric::LogSyncTime, &[], stage_times(node, Stage::Sync));
 }
 
 /// The archive and the standby. An unknown lag is at least as long as the node has run.
@@ -132,10 +142,10 @@ fn tree(out: &mut Scrape, engine: &EngineStats) {
     out.set(Metric::MemtableBytes, engine.memtable_bytes + engine.frozen_bytes);
     out.set(Metric::FrozenMemtables, engine.frozen_memtables);
     for level in &engine.levels {
-        let number = u64::from(level.level);
+        let number = level.level;
         out.of(Metric::LevelTables, number, level.tables);
         out.of(Metric::LevelBytes, number, level.bytes);
-        out.of_real(Metric::LevelScore, number, level.score);
+        out.add(Metric::LevelScore, &[&number], Value::Real(level.score));
         out.of(Metric::LevelRead, number, level.read_bytes);
         out.of(Metric::LevelWritten, number, level.written_bytes);
     }
@@ -163,7 +173,7 @@ fn tree(out: &mut Scrape, engine: &EngineStats) {
         ("followers", stalls.followers_ms),
     ];
     for (reason, ms) in reasons {
-        out.of_real(Metric::Stalls, reason, seconds(ms * 1_000_000));
+        out.add(Metric::Stalls, &[&reason], Value::Real(seconds(ms * 1_000_000)));
     }
     out.set(Metric::ObsoleteBytes, engine.obsolete_bytes);
     out.set(Metric::UnreadableTables, engine.unreadable_tables.len() as u64);

@@ -6,80 +6,32 @@
 //! error codes, or the words given here. Names that begin with `process_` are those of the client
 //! libraries of other languages, so that dashboards made for them fit.
 
-/// What kind of figure it is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    /// Only grows, from 0 at the start of the process.
-    Counter,
-    /// The state now.
-    Gauge,
-    /// How many samples were at most so large.
-    Histogram,
-}
-
-impl Kind {
-    /// As `# TYPE` has it.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Histogram => "histogram",
-        }
-    }
-}
+use prometheus_client::metrics::MetricType;
 
 /// A row of the table.
 #[derive(Clone, Copy, Debug)]
 pub struct Info {
     /// The heading under which the docs list it.
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test generates the docs page"))]
     pub group: &'static str,
-    /// Its kind.
-    pub kind: Kind,
+    pub kind: MetricType,
     /// Its name, without the `_total` of a counter.
     pub name: &'static str,
-    /// The names of its labels.
     pub labels: &'static [&'static str],
-    /// What it means.
     pub help: &'static str,
-}
-
-impl Info {
-    /// The name as `/metrics` shows it.
-    #[must_use]
-    pub(crate) fn full_name(&self) -> String {
-        let suffix = if self.kind == Kind::Counter { "_total" } else { "" };
-        format!("{}{suffix}", self.name)
-    }
-
-    /// The unit with which its name ends. It is empty for a plain count.
-    #[must_use]
-    pub fn unit(&self) -> &'static str {
-        let units = ["bytes_per_second", "seconds", "bytes", "ratio"];
-        units.into_iter().find(|unit| self.name.ends_with(unit)).unwrap_or_default()
-    }
 }
 
 macro_rules! table {
     ($($group:literal { $($metric:ident = $kind:ident $name:literal [$($label:literal),*] $help:literal;)+ })+) => {
-        /// A metric; [`Metric::info`] has its row of the table.
+        /// A metric, which is also the index of its row in [`TABLE`].
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        #[expect(missing_docs, reason = "the table says what each one means")]
         pub enum Metric { $($($metric,)+)+ }
 
         /// The table, in the order of [`Metric`].
         pub const TABLE: &[Info] = &[$($(Info {
-            group: $group, kind: Kind::$kind, name: $name, labels: &[$($label),*], help: $help,
+            group: $group, kind: MetricType::$kind, name: $name, labels: &[$($label),*], help: $help,
         },)+)+];
     };
-}
-
-impl Metric {
-    /// Its row of the table.
-    #[must_use]
-    pub const fn info(self) -> &'static Info {
-        &TABLE[self as usize]
-    }
 }
 
 table! {
@@ -239,49 +191,71 @@ table! {
         ProcessMaxFiles = Gauge "process_max_fds" [] "Limit of open file descriptors.";
         ProcessStart = Gauge "process_start_time_seconds" [] "Unix time at which the process started.";
     }
+    "Under etcd's names" {
+        EtcdVersion = Gauge "etcd_server_version" ["server_version"] "Always 1; the label is the version of etcd that BeachDB reports.";
+        EtcdClusterVersion = Gauge "etcd_cluster_version" ["cluster_version"] "Always 1; the label is the major and minor version of etcd that BeachDB reports.";
+        EtcdServerId = Gauge "etcd_server_id" ["server_id"] "Always 1; the label is this node's number in hexadecimal.";
+        EtcdHasLeader = Gauge "etcd_server_has_leader" [] "Whether this node knows a leader.";
+        EtcdIsLeader = Gauge "etcd_server_is_leader" [] "Whether this node leads.";
+        EtcdLeaderChanges = Counter "etcd_server_leader_changes_seen" [] "Leader changes that this node observed.";
+        EtcdProposalsFailed = Counter "etcd_server_proposals_failed" [] "Calls of etcd's API that may change keys or leases, and that timed \
+            out, found no leader, or were canceled.";
+        EtcdProposalsCommitted = Counter "etcd_server_proposals_committed" [] "The commit index.";
+        EtcdProposalsApplied = Counter "etcd_server_proposals_applied" [] "The index of the last applied entry.";
+        EtcdProposalsPending = Gauge "etcd_server_proposals_pending" [] "Entries in this node's log that are not applied yet.";
+        EtcdSlowApplies = Counter "etcd_server_slow_apply" [] "Groups of entries that took over 100 ms to apply.";
+        EtcdLateHeartbeats = Counter "etcd_server_heartbeat_send_failures" [] "Heartbeats that this node sent more than one interval late.";
+        EtcdKeys = Gauge "etcd_debugging_mvcc_keys_total" [] "An estimate of the keys that have a value, from samples of the sstables. Until \
+            the next flush, each native PUT counts as a new key, and a native range delete does not count.";
+        EtcdPuts = Counter "etcd_mvcc_put" [] "Puts that this node has applied since its start, including native puts and those sent to other nodes.";
+        EtcdDeletes = Counter "etcd_mvcc_delete" [] "Keys that this node has deleted since its start, except by native range deletes.";
+        EtcdRanges = Counter "etcd_mvcc_range" [] "Range and RangeStream calls that have succeeded at this node.";
+        EtcdTxns = Counter "etcd_mvcc_txn" [] "Txn calls that have succeeded at this node.";
+        EtcdWatchStreams = Gauge "etcd_debugging_mvcc_watch_stream_total" [] "Open Watch calls.";
+        EtcdWatchers = Gauge "etcd_debugging_mvcc_watcher_total" [] "Watches in all open Watch calls.";
+        EtcdPendingEvents = Gauge "etcd_debugging_mvcc_pending_events_total" [] "Events in watch responses that clients have not \
+            read yet. Events that are not in a response yet do not count.";
+        EtcdQuota = Gauge "etcd_server_quota_backend_bytes" [] "The size of the database at which puts would be refused: its present size plus \
+            the free disk space beyond the reserve.";
+        EtcdSize = Gauge "etcd_mvcc_db_total_size_in_bytes" [] "Bytes of sstables and memtables, as in etcdctl endpoint status.";
+        EtcdSizeInUse = Gauge "etcd_mvcc_db_total_size_in_use_in_bytes" [] "The same value, because compactions free unused space without a \
+            defragmentation.";
+        EtcdLogSyncTime = Histogram "etcd_disk_wal_fsync_duration_seconds" [] "Time to write and sync a group of log records.";
+        EtcdCommitTime = Histogram "etcd_disk_backend_commit_duration_seconds" [] "Time to write and sync a manifest edit, which commits a \
+            flush or a compaction.";
+        EtcdSendFailures = Counter "etcd_network_peer_sent_failures" ["To"] "Messages to a member that were dropped, and failed attempts to \
+            connect to it. The label is its node number in hexadecimal.";
+        EtcdRoundTrip = Histogram "etcd_network_peer_round_trip_time_seconds" ["To"] "Round trips of the pings to a member, one each second.";
+        EtcdPeerSent = Counter "etcd_network_peer_sent_bytes" ["To"] "Bytes sent to a member.";
+        EtcdPeerReceived = Counter "etcd_network_peer_received_bytes" ["From"] "Bytes received from a member.";
+        EtcdClientSent = Counter "etcd_network_client_grpc_sent_bytes" [] "Bytes sent to clients of etcd's API.";
+        EtcdClientReceived = Counter "etcd_network_client_grpc_received_bytes" [] "Bytes received from clients of etcd's API.";
+        GrpcStarted = Counter "grpc_server_started" ["grpc_method", "grpc_service", "grpc_type"] "Calls of etcd's API that have begun.";
+        GrpcReceived = Counter "grpc_server_msg_received" ["grpc_method", "grpc_service", "grpc_type"] "Requests in calls of etcd's API. A unary \
+            call counts when it begins.";
+        GrpcSent = Counter "grpc_server_msg_sent" ["grpc_method", "grpc_service", "grpc_type"] "Responses in calls of etcd's API.";
+        GrpcHandled = Counter "grpc_server_handled" ["grpc_code", "grpc_method", "grpc_service", "grpc_type"] "Calls of etcd's API that have \
+            ended, in gRPC or JSON. Most series begin with their first call. A call that its client cancels at its \
+            deadline counts as DeadlineExceeded. A Lock or Campaign call that reaches its deadline counts as Canceled.";
+        GrpcHandlingTime = Histogram "grpc_server_handling_seconds" ["grpc_method", "grpc_service", "grpc_type"] "Time from the turn of the \
+            event loop that receives a call to the turn that ends it. Lock and Campaign calls are not measured, because they wait for other clients.";
+        VirtualMemory = Gauge "process_virtual_memory_bytes" [] "Virtual memory, including reserved addresses that are not in use.";
+    }
+    "Space" {
+        Space = Gauge "beachd_space_bytes" ["kind"] "Estimated size of the node's data by kind: live, history, garbage, unmeasured (memtables \
+            and new sstables), and log.";
+    }
+    "Split data" {
+        Rivals = Gauge "beachd_rivals" [] "Nodes of other clusters with the same name that have this node as a member, or that serve the same \
+            restored data.";
+        ReplicaDiffers = Gauge "beachd_replica_differs" ["node"] "1 for each member whose data differs from that of a majority. Without a known \
+            majority, 1 for each member whose data differs from that of this node.";
+    }
+    "Limits" {
+        LimitHits = Counter "beachd_limit_hits" ["limit"] "Times that a client was refused, delayed, or disconnected, by the limit that applied.";
+    }
+    "Audit file" {
+        AuditLinesDropped = Counter "beachd_audit_lines_dropped" ["kind"] "Lines that the audit file lacks, by kind: action or refusal. All \
+            regions of a node report the same numbers. Only with an audit file.";
+    }
 }
-
-/// [`Metric`] gets no variant for the following rows, because programs may name all of them.
-pub(super) const SPACE: Info = Info {
-    group: "Space",
-    kind: Kind::Gauge,
-    name: "beachd_space_bytes",
-    labels: &["kind"],
-    help: "Estimated size of the node's data by kind: live, history, garbage, unmeasured (memtables \
-           and new sstables), and log.",
-};
-
-pub(super) const RIVALS: Info = Info {
-    group: "Split data",
-    kind: Kind::Gauge,
-    name: "beachd_rivals",
-    labels: &[],
-    help: "Nodes of other clusters with the same name that have this node as a member, or that serve the same \
-           restored data.",
-};
-
-pub(super) const REPLICA_DIFFERS: Info = Info {
-    group: "Split data",
-    kind: Kind::Gauge,
-    name: "beachd_replica_differs",
-    labels: &["node"],
-    help: "1 for each member whose data differs from that of a majority. Without a known majority, \
-           1 for each member whose data differs from that of this node.",
-};
-
-pub(super) const AUDIT_LINES_DROPPED: Info = Info {
-    group: "Audit file",
-    kind: Kind::Counter,
-    name: "beachd_audit_lines_dropped",
-    labels: &["kind"],
-    help: "Lines that the audit file lacks, by kind: action or refusal. All regions of a node report \
-           the same numbers. Only with an audit file.",
-};
-
-pub(super) const LIMIT_HITS: Info = Info {
-    group: "Limits",
-    kind: Kind::Counter,
-    name: "beachd_limit_hits",
-    labels: &["limit"],
-    help: "Times that a client was refused, delayed, or disconnected, by the limit that applied.",
-};

@@ -1,6 +1,57 @@
 use super::*;
 use std::collections::BTreeSet;
+use std::fmt::Write;
 use std::path::PathBuf;
+
+const HEAD: &str = "\
+# Metrics
+
+A node serves these metrics at `/metrics` on the HTTP port (`beachd --http`) and on the client port, in the text format of
+Prometheus. A dashboard and alerts are in `scripts/deploy/`. etcd's own alert rules read the metrics with etcd's names.
+
+**This page is generated from `table.rs` and `etcd.rs` in `src/server/observation/metrics`.** Change these files, then run
+`BEACH_BLESS=1 cargo test -p beachdb-server --lib metrics`.
+
+Counters start at 0 when the process starts. Histograms have `_bucket`, `_sum`, and `_count`, and buckets from 10 µs to 10 s.
+Labels are bounded by the numbers of members, levels, opcodes, methods, and error codes.
+";
+
+/// `proto-spec/metrics.md`.
+fn page() -> String {
+    let mut out = HEAD.to_owned();
+    let mut group = "";
+    for info in TABLE {
+        if info.group != group {
+            group = info.group;
+            write!(
+                out,
+                "\n## {group}\n\n| name | type | unit | labels | meaning |\n|---|---|---|---|---|\n"
+            )
+            .expect("a String takes everything");
+        }
+        let name = info.full_name();
+        let kind = info.kind.as_str();
+        let unit = info.unit();
+        let labels: Vec<String> = info.labels.iter().map(|label| format!("`{label}`")).collect();
+        writeln!(out, "| `{name}` | {kind} | {unit} | {} | {} |", labels.join(", "), info.help)
+            .expect("a String takes everything");
+    }
+    out
+}
+
+impl Info {
+    /// The name as `/metrics` shows it.
+    fn full_name(&self) -> String {
+        let suffix = if matches!(self.kind, MetricType::Counter) { "_total" } else { "" };
+        format!("{}{suffix}", self.name)
+    }
+
+    /// The unit with which its name ends. It is empty for a plain count.
+    fn unit(&self) -> &'static str {
+        let units = ["bytes_per_second", "seconds", "bytes", "ratio"];
+        units.into_iter().find(|unit| self.name.ends_with(unit)).unwrap_or_default()
+    }
+}
 
 /// A file of the repository.
 fn path(name: &str) -> PathBuf {
@@ -25,7 +76,7 @@ fn the_docs_page_is_that_of_the_table() {
 #[test]
 fn names_follow_the_rules_of_prometheus() {
     let mut names = BTreeSet::new();
-    for info in TABLE {
+    for info in TABLE.iter().filter(|info| info.group != "Under etcd's names") {
         let name = info.name;
         assert!(names.insert(name), "{name} is there twice");
         assert!(name.starts_with("beachd_") || name.starts_with("process_"), "{name}");
@@ -34,7 +85,7 @@ fn names_follow_the_rules_of_prometheus() {
         for other in ["_ms", "_us", "_ns", "_kb", "_mib", "_percent", "_count", "_sum", "_bucket"] {
             assert!(!name.ends_with(other), "{name}: base units only, and no reserved endings");
         }
-        let histogram = info.kind == Kind::Histogram;
+        let histogram = matches!(info.kind, MetricType::Histogram);
         assert!(!histogram || info.unit() == "seconds", "{name}: buckets are times");
         assert!(info.labels.len() <= 2 && info.help.ends_with('.'), "{name}");
     }
@@ -47,9 +98,9 @@ fn samples_come_in_the_order_of_the_table_with_labels_and_cumulative_buckets() {
     for ns in [1, 10_000, 10_001, 3_000_000_000, 20_000_000_000] {
         durations.record(ns);
     }
-    scrape.durations(Metric::TurnTime, &durations);
-    scrape.of_both(Metric::Requests, ("GET".into(), "ok".into()), 7);
-    scrape.of_real(Metric::Stalls, "debt", 1.5);
+    scrape.add(Metric::TurnTime, &[], durations.value());
+    scrape.add(Metric::Requests, &[&"GET", &"ok"], Value::Whole(7));
+    scrape.add(Metric::Stalls, &[&"debt"], Value::Real(1.5));
     scrape.of(Metric::LevelTables, 3, 12);
     scrape.set(Metric::Ready, 1);
     let page = scrape.page();
@@ -72,8 +123,8 @@ fn samples_come_in_the_order_of_the_table_with_labels_and_cumulative_buckets() {
         "beachd_loop_turn_seconds_count 5",
     ];
     assert_eq!(&samples[samples.len() - tail.len()..], tail);
-    for info in rows() {
-        let line = format!("# TYPE {} {}\n", info.full_name(), info.kind.name());
+    for info in TABLE {
+        let line = format!("# TYPE {} {}\n", info.full_name(), info.kind.as_str());
         assert!(page.contains(&line), "{line}");
     }
 }
@@ -101,8 +152,8 @@ fn names_in(text: &str) -> BTreeSet<&str> {
 
 /// Whether a scrape has samples of this name.
 fn exists(name: &str) -> bool {
-    rows().any(|info| match info.kind {
-        Kind::Histogram => ["_bucket", "_sum", "_count"]
+    TABLE.iter().any(|info| match info.kind {
+        MetricType::Histogram => ["_bucket", "_sum", "_count"]
             .iter()
             .any(|end| name.strip_suffix(end) == Some(info.name)),
         _ => info.full_name() == name,
