@@ -60,11 +60,12 @@ pub use {
     daemon::run,
     daemon::system::{SIGNAL_TOKEN, System},
     event_loop::{End, Service},
-    http::{Pages, page::answer as http_answer},
+    http::Pages,
     net::tls_config,
     observation::logging::Logging,
     observation::metrics,
     stepping::{Daemon, read_settings},
+    testing::http_answer,
 };
 
 use beachdb_base::RegionId;

@@ -1,6 +1,8 @@
-//! [`FakeHost`]: the server behind one connection, for unit tests and fuzzers.
+//! Connections without a socket, for unit tests and fuzzers.
 
 use crate::clients::host::{Host, LoginStep, Receipt};
+use crate::http::Pages;
+use crate::http::page::{Answer, Responder};
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_etcd::{
@@ -9,6 +11,13 @@ use beachdb_etcd::{
 use beachdb_proto::{Command, ErrorCode, Request};
 use std::ops::Range;
 use std::rc::Rc;
+
+/// The HTTP port's answer to the first request in `input`, or `None` while that is not complete.
+pub fn http_answer(input: &[u8], pages: &dyn Pages) -> Option<Answer> {
+    let mut responder = Responder::new();
+    responder.connection.input.extend_from_slice(input);
+    responder.answer(pages, true)
+}
 
 /// Collects what a connection asks for.
 pub trait Recorder {

@@ -233,7 +233,8 @@ impl Flush {
             "flush: failed, the data stays in memory and in the log retry_ms=1000 error={:?}",
             error.to_string()
         );
-        let what = if error.is_disk_full() { "the disk is full" } else { "no sstable can be built" };
+        let what =
+            if error.is_disk_full() { "the disk is full" } else { "no sstable can be built" };
         cx.read_only = Some(format!("{what}: {error}"));
         self.0 = Stage::Waiting(now.plus(RETRY_NS), install);
     }

@@ -5,7 +5,7 @@ use crate::clients::connection::Connection;
 use crate::clients::followed_replies::FollowedReplies;
 use crate::net::transport::Transport;
 use beachdb_base::Nanos;
-use beachdb_env::net::{Event, Stream};
+use beachdb_env::net::Stream;
 use slotmap::{Key, KeyData};
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -58,73 +58,14 @@ impl ClientKey {
     }
 }
 
-/// Whether a short read has emptied a socket, so that the next byte brings the next edge.
-///
-/// In two cases, the socket must be read until it would block. The end of the stream brings no edge
-/// of its own, and a read stops before an urgent byte even if more bytes follow.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ShortReads {
-    /// The other side has closed its end.
-    closed: bool,
-    /// An urgent byte has come, and no read has blocked since.
-    urgent: bool,
-}
-
-impl ShortReads {
-    /// Records an edge, and returns whether the socket should be read.
-    pub fn note(&mut self, event: Event) -> bool {
-        self.closed |= event.is_closed;
-        self.urgent |= event.is_urgent;
-        event.is_readable || event.is_closed
-    }
-
-    /// Whether the other side has closed its end.
-    pub const fn is_closed(self) -> bool {
-        self.closed
-    }
-
-    /// Reads once, and sets `readable` to whether more may follow without another edge. Returns
-    /// `None` if no bytes are available now.
-    pub fn read(
-        &mut self,
-        from: &mut Transport,
-        readable: &mut bool,
-        to: &mut [u8],
-    ) -> io::Result<Option<usize>> {
-        let read = from.read(to);
-        self.note_read(from, readable, read, to.len())
-    }
-
-    /// The same for a read that is done, into a buffer of `capacity` bytes.
-    fn note_read(
-        &mut self,
-        from: &Transport,
-        readable: &mut bool,
-        read: io::Result<usize>,
-        capacity: usize,
-    ) -> io::Result<Option<usize>> {
-        let read = from.note_read(readable, self.closed || self.urgent, read, capacity);
-        self.urgent &= *readable;
-        read
-    }
-}
-
 /// A connection with its socket.
 pub struct Client {
-    /// Non-blocking.
     pub socket: Transport,
-    /// The client.
     pub caller: Caller,
-    /// Its traffic.
     pub usage: Usage,
-    /// The protocol state.
     pub connection: Connection,
     /// The requests whose replies are in the connection's output.
     pub followed: FollowedReplies,
-    /// The socket may have bytes: an edge was seen and no read has blocked since.
-    pub readable: bool,
-    /// Whether a short read has emptied it.
-    pub short_reads: ShortReads,
     /// Decides whether its next read may be part of a batch.
     pub read_sizes: ReadSizes,
     /// When it entered the queue `ready`, while it is in that queue.
@@ -152,7 +93,6 @@ pub struct Client {
 }
 
 impl Client {
-    /// A new client. Its socket counts as readable, because bytes may have arrived already.
     pub fn new(now: Nanos, socket: Transport, address: SocketAddr, connection: Connection) -> Self {
         Self {
             socket,
@@ -160,8 +100,6 @@ impl Client {
             usage: Usage::new(now),
             connection,
             followed: FollowedReplies::default(),
-            readable: true,
-            short_reads: ShortReads::default(),
             read_sizes: ReadSizes::default(),
             queued: None,
             dirty: false,
@@ -217,7 +155,7 @@ impl Client {
         if let Ok(bytes) = read {
             self.read_sizes.note(bytes);
         }
-        self.short_reads.note_read(&self.socket, &mut self.readable, read, capacity)
+        self.socket.note_read(read, capacity)
     }
 
     /// The socket, if its turn begins with a read that a batch can do.
@@ -243,7 +181,7 @@ impl Client {
 
     /// Whether the socket may have bytes that the connection or its handshake can take now.
     pub fn wants_read(&self) -> bool {
-        self.readable && (self.connection.wants_bytes() || self.socket.is_handshaking())
+        self.socket.readable && (self.connection.wants_bytes() || self.socket.is_handshaking())
     }
 }
 

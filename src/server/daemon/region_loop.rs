@@ -148,11 +148,8 @@ impl RegionLoop {
         };
         let jobs = Arc::clone(&env.jobs);
         let mut peers = Peers::new(me, ports.peer, system.network(), jobs, system.random());
-        peers.set_tls(certificates.peer);
-        let is_etcd_member = place.opening.is_etcd_member;
-        if is_etcd_member {
-            peers.set_derived_number();
-        }
+        peers.tls = certificates.peer;
+        peers.has_derived_number = place.opening.is_etcd_member;
         if let Some(list) = place.opening.list() {
             peers.set_list(list.clone());
         }
@@ -180,7 +177,7 @@ impl RegionLoop {
             prints_ready,
             on_terminal: process.on_terminal,
             tls: tls.polling(config.tls_options.clone(), fingerprint),
-            is_etcd_member,
+            is_etcd_member: place.opening.is_etcd_member,
             rules: ClientRules::of(config),
         };
         regions.subscribe(&system.network().waker());

@@ -217,8 +217,7 @@ impl Clients {
         let key = ClientKey::of(event.token as u64);
         let Some(client) = self.slots.get_mut(key) else { return };
         let is_unsent = !client.connection.output().is_empty() || client.socket.is_unsent();
-        let is_readable = client.short_reads.note(event);
-        client.readable |= is_readable;
+        let is_readable = client.socket.on_event(event);
         if event.is_writable && is_unsent && !beachdb_base::planted!(MissesWritableEdge) {
             self.mark_dirty(key);
         }
@@ -275,7 +274,7 @@ impl Clients {
         }
 
         self[key].lingering = Some(cx.now);
-        if self[key].readable {
+        if self[key].socket.readable {
             self.mark_ready(cx.now, key);
         }
         cx.sweep_by(cx.now.plus(LINGER));

@@ -18,6 +18,7 @@ use crate::observation::metrics::etcd::{self, CallCounts};
 use crate::observation::metrics::{Metric, Scrape, node_metrics};
 use crate::peers::Peers;
 use beachdb_base::breakdown::Breakdown;
+use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId, SequenceNumber};
 use beachdb_env::net::Network;
 use beachdb_env::{Clock, Disk, Env, Jobs};
@@ -156,6 +157,11 @@ impl Context {
         self.service.handle(at, event, &mut self.actions);
     }
 
+    /// Adds an event to the flight recorder.
+    pub fn record(&mut self, at: Nanos, event: TraceEvent) {
+        self.service.node_mut().trace_mut().record(at, event);
+    }
+
     /// Queues the reply to a request that the server answers without the node.
     pub fn reply(&mut self, origin: Origin, opcode: Opcode, response: Response, path: Breakdown) {
         self.actions.push(Action::Reply { origin, opcode, reply: response.into(), path });
@@ -246,7 +252,7 @@ impl Context {
             out.of(Metric::AuditLinesDropped, "action", dropped.actions);
             out.of(Metric::AuditLinesDropped, "refusal", dropped.refusals);
         }
-        self.peers.metrics(self.now, self.service.standing(), &mut out);
+        self.peers.metrics(self.now, self.service.node(), &mut out);
         let node = self.service.node();
         let (status, stats) = (node.status(self.now), node.stats(self.now));
         node_metrics(&mut out, node, &status, &stats);

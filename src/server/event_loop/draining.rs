@@ -180,7 +180,7 @@ impl Stopping {
             Ok(Some(_)) => self.last_input = cx.now,
             Ok(None) => {}
         }
-        if clients[key].readable {
+        if clients[key].socket.readable {
             clients.mark_ready(cx.now, key);
         }
     }

@@ -115,7 +115,7 @@ impl Handshakes {
             let Some(client) = clients.get_mut(key) else { continue };
 
             client.socket.allow_step();
-            client.readable = true;
+            client.socket.readable = true;
             clients.mark_ready(cx.now, key);
             self.allowed.push(key);
             self.steps_since_new = if new.is_some() { 0 } else { self.steps_since_new + 1 };
@@ -129,7 +129,7 @@ impl Handshakes {
             let Some(client) = clients.get_mut(key) else { continue };
 
             // The client has given up, so the work would be lost.
-            if client.short_reads.is_closed() {
+            if client.socket.is_closed() {
                 clients.close(cx, key, CloseReason::Failed);
                 continue;
             }

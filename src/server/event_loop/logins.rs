@@ -11,6 +11,7 @@ use crate::clients::login_delays::{DELAY_NS, WaitingLogin};
 use crate::clients::password_lane::{Waiter, stretch};
 use crate::clients::refused_clients::Cause;
 use crate::jobs::{self, JobResult};
+use crate::peers::known_incarnation;
 use beachdb_base::access::Verifier;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};
@@ -128,7 +129,7 @@ impl EventLoop {
             return;
         }
 
-        let is_member = |node| service.standing().known(node) != 0;
+        let is_member = |node| known_incarnation(service.node(), node) != 0;
         login_clock.retain(is_member);
         let is_due = |node: &_| is_member(*node) && login_clock.take_request(*now, *node);
         let due: Vec<_> = peers.reporters().filter(is_due).collect();

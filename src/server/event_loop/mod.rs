@@ -200,7 +200,6 @@ impl EventLoop {
     ) -> Self {
         let listen = listener.addresses().next();
         let http_address = http.addresses().next();
-        let http = if http.is_empty() { None } else { Some(HttpPort::new(http, HTTP)) };
         Self {
             clients: Clients::new(Rc::clone(&cx.etcd.values)),
             readiness: Readiness::new(listen, http_address),
@@ -211,7 +210,7 @@ impl EventLoop {
             request_limits: RequestLimits::default(),
             connection_limits: ConnectionLimits::default(),
             admin: ClientAdmin::default(),
-            website: Website::new(http),
+            website: Website::new(HttpPort::new(http, HTTP)),
             recorder: Recorder::new(dumper),
             leaving: Leaving::default(),
             reconnects: Reconnects::default(),
@@ -255,12 +254,13 @@ impl EventLoop {
         let mut ports = Ports {
             listener: self.acceptor.listeners,
             peer: self.cx.peers.into_listener(),
-            http: self.website.http.map(HttpPort::into_listeners).unwrap_or_default(),
+            http: self.website.http.listeners,
         };
 
         // The next loop has a new clock, so a pause must not outlast this one.
         ports.listener.end_pause();
         ports.peer.end_pause();
+        ports.http.end_pause();
         (ports, self.cx.settings.reloader)
     }
 
@@ -286,7 +286,7 @@ impl EventLoop {
         let due = self.due.unwrap_or(Nanos::MAX);
         let wake_lag = now.since(due);
         if wake_lag.max(slept_at.since(turned_at)) >= PAUSE_THRESHOLD_NS {
-            self.cx.service.stood_still(now);
+            self.cx.service.node_mut().note_stand_still(now);
             self.cx.peers.stood_still(now);
         }
 
@@ -316,7 +316,7 @@ impl EventLoop {
 
         // 2. Serve HTTP and signals, and queue the sockets that are ready. Connections that are
         //    left over from the last turn stay ahead of those with new input.
-        if self.has_more_http() {
+        if self.website.http.next_wakeup().is_some_and(|at| at <= now) {
             self.serve_http(HTTP);
         }
         for event in events {
@@ -446,8 +446,7 @@ impl EventLoop {
         let has_work = std::mem::take(&mut self.has_late_requests)
             || !self.clients.ready.is_empty()
             || !self.clients.dirty.is_empty()
-            || !self.cx.actions.is_empty()
-            || self.has_more_http();
+            || !self.cx.actions.is_empty();
         if has_work {
             return Some(now);
         }
@@ -461,7 +460,8 @@ impl EventLoop {
             self.login_delays.next_due(),
             self.cx.timers.earliest(),
             self.acceptor.listeners.next_wakeup(),
-            self.website.rounds.next_wakeup(self.website.has_viewers()),
+            self.website.http.next_wakeup(),
+            self.website.next_round(),
             self.cx.settings.tls.next_poll(),
             self.stopping.next_wakeup(now, self.cx.limits.drain_timeout),
         ];
@@ -476,9 +476,7 @@ impl EventLoop {
             WAKE_TOKEN => {}
             LISTEN => self.acceptor.listeners.on_event(),
             SIGNAL_TOKEN => self.handle_signals()?,
-            _ if self.website.http.as_ref().is_some_and(|http| http.owns(token)) => {
-                self.serve_http(token)
-            }
+            _ if self.website.http.owns(token) => self.serve_http(token),
             _ if Peers::owns(token) => self.cx.peers.on_event(self.cx.now, event),
             _ => self.clients.on_event(self.cx.now, event),
         }
@@ -536,7 +534,7 @@ impl EventLoop {
     fn serve_peers(&mut self) -> Result<(), End> {
         self.cx.peers.turn(
             self.cx.now,
-            self.cx.service.standing(),
+            self.cx.service.node(),
             &mut self.scratch,
             &mut self.happened,
         );
@@ -594,10 +592,6 @@ impl EventLoop {
         // The next turn reuses the buffer.
         self.happened = happened;
         Ok(())
-    }
-
-    fn has_more_http(&self) -> bool {
-        self.website.http.as_ref().is_some_and(HttpPort::has_more)
     }
 
     fn serve_http(&mut self, token: usize) {
@@ -774,11 +768,7 @@ impl EventLoop {
             return;
         }
 
-        if self.website.http.as_ref().is_some_and(HttpPort::stalled) {
-            self.serve_http(HTTP);
-        }
-        let http_needs_sweep =
-            self.website.http.as_mut().is_some_and(|http| http.sweep(self.cx.now));
+        let http_needs_sweep = self.website.http.sweep(self.cx.now);
         reply_limits::close_stalled(&mut self.cx, &mut self.clients);
         for key in self.clients.keys() {
             queue_limits::sweep(&self.cx, &mut self.clients, key);

@@ -88,7 +88,7 @@ impl Recorder {
     pub fn record_turn(&mut self, cx: &mut Context, now: Nanos, ns: u64) {
         cx.counters.turn_time.record(ns);
         if ns >= SLOW_TURN_NS && self.stalls.stands_out(now, ns) {
-            cx.service.record(now, TraceEvent::LoopStall { ns });
+            cx.record(now, TraceEvent::LoopStall { ns });
         }
     }
 
@@ -99,7 +99,7 @@ impl Recorder {
         self.record_connections(cx);
 
         let Some(event) = self.slow_requests(cx.now, cx.limits.p99_bound) else { return };
-        cx.service.record(cx.now, event);
+        cx.record(cx.now, event);
         if self.may_write(cx.now) {
             log::warn!(
                 "recorder: more than 1 % of the requests exceed --p99-bound, see beachctl slowlog"
@@ -119,7 +119,7 @@ impl Recorder {
         let before = std::mem::replace(&mut self.counted, seen);
         if seen != before {
             let [opened, closed, refused] = [0, 1, 2].map(|n: usize| seen[n] - before[n]);
-            cx.service.record(cx.now, TraceEvent::Connections { opened, closed, refused });
+            cx.record(cx.now, TraceEvent::Connections { opened, closed, refused });
         }
     }
 

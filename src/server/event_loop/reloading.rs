@@ -42,7 +42,7 @@ pub(super) fn use_certificates(cx: &mut Context, reading: Reading) {
     if let Some(read) = cx.settings.tls.finish_read(reading) {
         read.warn_of_expiry(Duration::from_millis(cx.wall_ms()));
         cx.service.node_mut().set_certificates(read.expiry());
-        cx.peers.set_tls(read.peer);
+        cx.peers.tls = read.peer;
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: Clien
         return clients.close_slow_reader(cx, key);
     }
 
-    if client.readable {
+    if client.socket.readable {
         client.connection.left_waiting(cx.now);
     }
     match client.connection.check_time(cx.now, timeouts) {

@@ -14,15 +14,14 @@ use crate::daemon::system::System;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{CloseReason, Counters};
 use crate::observation::recorder::Dumper;
-use crate::peers::{Me, Standing};
+use crate::peers::Me;
 use crate::{Logging, nanos};
 use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES, RequestMemory};
 use beachdb_base::raft_message::{Body, ReadId};
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::Stage;
-use beachdb_base::{ClusterUid, NodeId, ReplicaId, SequenceNumber, Term};
+use beachdb_base::{ClusterUid, Member, Membership, NodeId, ReplicaId, SequenceNumber, Term};
 use beachdb_env::{Clock, Env, sim};
-use beachdb_node::handshake::Receiver;
 use beachdb_node::{Bootstrap, NodeConfig};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
@@ -55,14 +54,13 @@ struct Small {
     closed: usize,
     stop: bool,
     hands_over: bool,
-    stood_still: usize,
     refused_reads: usize,
+    /// What the real node has counted and recorded. They are set after the loop has ended.
+    stood_still: u64,
     recorded: Vec<TraceEvent>,
     /// The time that came with the last message of another node, and with the last end of a turn.
     heard_at: Option<Nanos>,
     ended_at: Option<Nanos>,
-    /// The incarnation and the address of the member with node id 2.
-    member: Option<(u64, String)>,
     /// The time that its slow requests have taken.
     busy_ns: Arc<AtomicU64>,
 }
@@ -87,9 +85,9 @@ struct Scripted {
 }
 
 impl Scripted {
-    fn new(small: Shared) -> Self {
+    fn new(small: Shared, bootstrap: Bootstrap) -> Self {
         let mut config = NodeConfig::new("data", "beach", NodeId(1), 1);
-        config.bootstrap = Bootstrap::Join;
+        config.bootstrap = bootstrap;
         config.logins = beachdb_node::Logins::Off;
         config.segment_bytes = MIN_SEGMENT_BYTES;
         Self { small, idle: Node::open(config, sim::env(1).0).unwrap() }
@@ -102,9 +100,6 @@ impl Service for Scripted {
     }
     fn node_mut(&mut self) -> &mut Node {
         &mut self.idle
-    }
-    fn standing(&self) -> &dyn Standing {
-        self
     }
     fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, actions: &mut Vec<Action>) {
         let mut node = self.small.borrow_mut();
@@ -156,54 +151,8 @@ impl Service for Scripted {
     fn read_refused(&mut self, _: Opcode) {
         self.small.borrow_mut().refused_reads += 1;
     }
-    fn record(&mut self, _: Nanos, event: TraceEvent) {
-        self.small.borrow_mut().recorded.push(event);
-    }
     fn is_handing_over(&self) -> bool {
         self.small.borrow().hands_over
-    }
-    fn stood_still(&mut self, _: Nanos) {
-        self.small.borrow_mut().stood_still += 1;
-    }
-}
-
-impl Standing for Scripted {
-    fn receiver(&self, _: Nanos, has_derived_number: bool) -> Receiver {
-        Receiver {
-            state: self.state(),
-            is_blank: false,
-            list: 0,
-            listed: Vec::new(),
-            listed_clusters: Vec::new(),
-            seed: None,
-            members: Vec::new(),
-            committed: Default::default(),
-            removed: Vec::new(),
-            voters_since: None,
-            is_new: false,
-            has_serving_cluster: false,
-            has_derived_number,
-        }
-    }
-
-    fn has_members(&self) -> bool {
-        false
-    }
-
-    fn list(&self) -> u32 {
-        0
-    }
-
-    fn is_blank(&self) -> bool {
-        false
-    }
-    fn known(&self, _: NodeId) -> u64 {
-        self.small.borrow().member.as_ref().map_or(0, |(incarnation, _)| *incarnation)
-    }
-    fn each_wanted(&self, tell: &mut dyn FnMut(NodeId, &str)) {
-        if let Some((_, address)) = &self.small.borrow().member {
-            tell(NodeId(2), address);
-        }
     }
 }
 
@@ -280,7 +229,7 @@ fn assemble(
         rules: Default::default(),
     };
 
-    let service = Box::new(Scripted::new(Rc::clone(&small)));
+    let service = Box::new(Scripted::new(Rc::clone(&small), Bootstrap::Join));
     let cx = Context::new(system, env, service, peers, settings, limits);
     let it = EventLoop::new(cx, ports.listener, ports.http, dumper, None);
     Assembled { it, small, listen, peer }
@@ -349,7 +298,9 @@ impl Running {
                 result.is_err()
                     || (it.clients.output_bytes() == 0 && it.clients.input_bytes() == 0)
             );
-            (result, it.cx.counters, small.take())
+            let stood_still = it.node().stats(it.cx.now).tally.unwrap().stood_still;
+            let recorded = it.node().trace().reader().records().iter().map(|it| it.event).collect();
+            (result, it.cx.counters, Small { stood_still, recorded, ..small.take() })
         });
         let (listen, task) = told.recv().unwrap();
         Self { listen, task, thread }
@@ -734,7 +685,11 @@ fn who_has_taken_a_members_place_unheard_is_found_where_he_says_that_he_is() {
     let mut node = Client::connect(at).unwrap();
     // This port refuses connections, and stays in use.
     let nobody = node.local_addr().unwrap();
-    small.borrow_mut().member = Some((7, nobody.to_string()));
+    let replica = |node, incarnation| ReplicaId { node: NodeId(node), incarnation };
+    let mut members = Membership::of_voters([replica(1, 1), replica(2, 7)]);
+    let member = members.remove(NodeId(2)).unwrap();
+    members.insert(Member { peer_address: nobody.to_string(), ..member });
+    it.cx.service = Box::new(Scripted::new(small, Bootstrap::Members(members)));
     say(&mut node, &hello(8, successor.local_addr().unwrap().to_string()));
     let is_dialed = (0..5_000).any(|_| {
         let events = events_of(&it);
@@ -801,12 +756,12 @@ fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
     }
     let key = it.clients.keys()[0];
     while it.clients.input_bytes() == 0 {
-        it.clients[key].readable = true;
+        it.clients[key].socket.readable = true;
         it.serve(now, key, serving::Input::Socket);
     }
     let mut is_given_up = |waits: bool| {
         clock.advance(PATIENT.frame + 1);
-        it.clients[key].readable = waits;
+        it.clients[key].socket.readable = waits;
         it.cx.now = clock.now();
         sweep::check_timeouts(&mut it.cx, &mut it.clients, key);
         !it.clients[key].connection.output().is_empty()
@@ -832,7 +787,7 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
     while small.borrow().kept.len() < clients.len() {
         accept(&mut it, now);
         for key in it.clients.keys() {
-            it.clients[key].readable = true;
+            it.clients[key].socket.readable = true;
             it.serve(now, key, serving::Input::Socket);
         }
     }

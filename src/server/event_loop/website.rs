@@ -7,6 +7,7 @@ use crate::http::rounds::Rounds;
 use crate::http::{HttpPort, Pages};
 use crate::jobs::{self, JobResult};
 use crate::observation::counters::Gauges;
+use crate::peers::known_incarnation;
 use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_env::Lane;
@@ -26,23 +27,21 @@ const SLOW_REQUESTS: usize = 8;
 
 /// The HTTP port, and the records for the live page. Other members show them even if this node's
 /// port is off.
-#[derive(Default)]
 pub(super) struct Website {
-    pub http: Option<HttpPort>,
+    pub http: HttpPort,
     traffic: Traffic,
-    pub rounds: Rounds,
+    rounds: Rounds,
 }
 
 impl Website {
-    pub fn new(http: Option<HttpPort>) -> Self {
-        Self { http, ..Self::default() }
+    pub fn new(http: HttpPort) -> Self {
+        Self { http, traffic: Traffic::default(), rounds: Rounds::default() }
     }
 
     /// Serves the listener or the connection that has this token.
     pub fn serve(&mut self, cx: &mut Context, token: usize, gauges: Gauges, is_draining: bool) {
-        let Some(http) = &mut self.http else { return };
         cx.update_links();
-        http.on_event(token, cx.now, &cx.settings.tls, &View { cx, gauges, is_draining });
+        self.http.on_event(token, cx.now, &cx.settings.tls, &View { cx, gauges, is_draining });
         cx.plan_sweep();
     }
 
@@ -60,13 +59,14 @@ impl Website {
             .answered(cx.now, (opcode, response.plain()), path, || cx.service.node().last_seq());
     }
 
-    pub fn has_viewers(&self) -> bool {
-        self.http.as_ref().is_some_and(HttpPort::has_viewers)
+    /// When the next round of reports begins or ends.
+    pub fn next_round(&self) -> Option<Nanos> {
+        self.rounds.next_wakeup(self.http.has_viewers())
     }
 
     /// Runs at the end of each turn.
     pub fn serve_viewers(&mut self, cx: &mut Context) {
-        let begins_round = self.has_viewers() && self.rounds.is_due(cx.now);
+        let begins_round = self.http.has_viewers() && self.rounds.is_due(cx.now);
         if begins_round || cx.peers.has_reports() {
             self.exchange_reports(cx, begins_round);
         }
@@ -94,7 +94,7 @@ impl Website {
         }
 
         let wall_ms = cx.wall_ms();
-        cx.service.node_mut().set_links(cx.peers.status(cx.now), wall_ms);
+        cx.update_links();
         let slow = cx.records.slow_without_clients(cx.now, SLOW_REQUESTS);
         let records = Records { traffic: &mut self.traffic, roles: &cx.records.roles, slow };
         let json = Bytes::from(live::report(cx.service.node(), cx.now, records));
@@ -103,7 +103,7 @@ impl Website {
         }
 
         if begins_round {
-            let is_member = |node: &_| cx.service.standing().known(*node) != 0;
+            let is_member = |node: &_| known_incarnation(cx.service.node(), *node) != 0;
             let asked: Vec<_> = cx.peers.reporters().filter(is_member).collect();
             let request = ReportFrame { json: Bytes::new() };
             asked.iter().for_each(|to| cx.peers.send_report(*to, &request));
@@ -116,9 +116,7 @@ impl Website {
     /// Sends a composed frame to the viewers.
     pub fn broadcast(&mut self, now: Nanos, composer: Composer, frame: &str) {
         self.rounds.finish(composer);
-        if let Some(http) = &mut self.http {
-            http.broadcast(now, &format!("data: {frame}\n\n").into());
-        }
+        self.http.broadcast(now, &format!("data: {frame}\n\n").into());
     }
 }
 

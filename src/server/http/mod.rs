@@ -84,14 +84,13 @@ pub trait Pages {
 /// The listener and its connections.
 #[derive(Debug)]
 pub struct HttpPort {
-    listeners: Listeners,
+    /// It has no sockets if the port is off.
+    pub listeners: Listeners,
     /// The token of the listener; connection `i` has the one `i + 1` after it.
     token: usize,
     connections: Vec<Option<Exchange>>,
-    /// Accepting failed; connections may be waiting without a further event.
-    stalled: bool,
-    /// More connections may wait than one turn accepts.
-    has_more: bool,
+    /// The last attempt to accept has failed.
+    is_failing: bool,
     /// Connections that may have another request, for the next turn.
     waiting: Vec<usize>,
     /// The number of connections that stream events.
@@ -102,17 +101,9 @@ impl HttpPort {
     /// The listeners are registered under `token`. The connections use the tokens after it.
     pub fn new(listeners: Listeners, token: usize) -> Self {
         let connections = (0..MAX_HTTP_CONNECTIONS + MAX_REFUSED).map(|_| None).collect();
-        let waiting = Vec::new();
-        // After a reopen, connections may wait whose event went to the previous loop.
-        Self { listeners, token, connections, stalled: false, has_more: true, waiting, viewers: 0 }
+        Self { listeners, token, connections, is_failing: false, waiting: Vec::new(), viewers: 0 }
     }
 
-    /// Closes all connections, and returns the listening sockets.
-    pub fn into_listeners(self) -> Listeners {
-        self.listeners
-    }
-
-    /// Whether `token` is one of ours.
     pub fn owns(&self, token: usize) -> bool {
         (self.token..=self.token + self.connections.len()).contains(&token)
     }
@@ -123,6 +114,7 @@ impl HttpPort {
             for slot in std::mem::take(&mut self.waiting) {
                 self.drive(slot, now, pages);
             }
+            self.listeners.on_event();
             self.accept_all(now, tls, pages);
         } else {
             self.drive(token - self.token - 1, now, pages);
@@ -146,16 +138,9 @@ impl HttpPort {
         self.viewers = self.connections.iter().flatten().filter(|one| one.is_viewer()).count();
     }
 
-    /// Whether accepting has failed. To retry, the caller passes an event with the listener's
-    /// token.
-    pub const fn stalled(&self) -> bool {
-        self.stalled
-    }
-
-    /// Whether work is left for the next turn. The caller then passes an event with the listener's
-    /// token.
-    pub const fn has_more(&self) -> bool {
-        self.has_more || !self.waiting.is_empty()
+    /// When work is due without an event. The caller then passes one with the listener's token.
+    pub const fn next_wakeup(&self) -> Option<Nanos> {
+        if self.waiting.is_empty() { self.listeners.next_wakeup() } else { Some(Nanos::ZERO) }
     }
 
     /// Closes the connections that have timed out. Returns whether another sweep is needed.
@@ -164,23 +149,20 @@ impl HttpPort {
             slot.take_if(|exchange| exchange.deadline() <= now);
         }
         self.count_viewers();
-        self.stalled || self.connections.iter().any(Option::is_some)
+        self.connections.iter().any(Option::is_some)
     }
 
     fn accept_all(&mut self, now: Nanos, tls: &TlsConfig, pages: &dyn Pages) {
-        self.stalled = false;
-        self.has_more = false;
         for _ in 0..ACCEPTS_PER_TURN {
-            let Accepted { socket, from, security, .. } = match self.listeners.accept() {
+            let Accepted { socket, from, security, .. } = match self.listeners.accept_due(now) {
                 Ok(Some(accepted)) => accepted,
                 Ok(None) => return,
+                Err(_) if std::mem::replace(&mut self.is_failing, true) => return,
                 Err(e) => {
-                    // Usually no descriptor is left. The next sweep or the next event retries.
-                    log::warn!("http: cannot accept connections error={:?}", e.to_string());
-                    self.stalled = true;
-                    return;
+                    return log::warn!("http: cannot accept connections error={:?}", e.to_string());
                 }
             };
+            self.is_failing = false;
             let Some(free) = self.find_slot() else {
                 log::debug!("http: dropped a connection limit={MAX_HTTP_CONNECTIONS}");
                 continue;
@@ -207,7 +189,6 @@ impl HttpPort {
             }
             self.drive(free, now, pages);
         }
-        self.has_more = true;
     }
 
     /// Finds a slot. If only the slots for refusals are free, it closes the connection that has

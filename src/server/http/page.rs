@@ -32,13 +32,6 @@ pub struct Answer {
     pub is_foreign_host: bool,
 }
 
-/// The answer to the first request in `input`, or `None` while that is not complete.
-pub fn answer(input: &[u8], pages: &dyn Pages) -> Option<Answer> {
-    let mut responder = Responder::new();
-    responder.connection.input.extend_from_slice(input);
-    responder.answer(pages, true)
-}
-
 /// The HTTP state of one connection, without its socket.
 #[derive(Debug)]
 pub struct Responder {

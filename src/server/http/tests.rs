@@ -1,7 +1,7 @@
 use super::*;
-use crate::http_answer;
+use crate::testing::http_answer;
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
-use page::{Answer, Responder, answer};
+use page::{Answer, Responder};
 use request::MAX_HTTP_LINE_BYTES;
 
 struct Fixed(Result<(), String>);
@@ -22,8 +22,8 @@ impl Pages for Fixed {
 
 /// Status, fields, and content of the answer to complete bytes.
 fn ask(request: &str) -> (u16, String, String) {
-    let Answer { bytes, .. } =
-        answer(request.as_bytes(), &Fixed(Ok(()))).unwrap_or_else(|| panic!("waits: {request}"));
+    let Answer { bytes, .. } = http_answer(request.as_bytes(), &Fixed(Ok(())))
+        .unwrap_or_else(|| panic!("waits: {request}"));
     let text = String::from_utf8(bytes).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
     let (line, fields) = head.split_once("\r\n").unwrap();

@@ -1,12 +1,15 @@
 //! [`Listeners`]: the listening sockets of one port, which may have several addresses.
 //!
 //! All sockets share one token. An event therefore does not name its socket, and
-//! [`Listeners::accept`] tries each of them.
+//! [`Listeners::accept_due`] tries each of them.
+//!
+//! accept(2) also reports errors that a connection had before it was accepted. Such an error ends
+//! only that connection, and the next one is accepted at once. Other errors, most often a lack of
+//! descriptors or memory, end the attempt, and start a pause.
 
-use crate::net::accept;
 use beachdb_base::Nanos;
 use beachdb_env::net::{Listener, Network, Stream};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 pub use beachdb_env::net::Place;
@@ -15,6 +18,28 @@ pub use beachdb_env::net::Place;
 pub const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 /// The pause after an error, which is usually a lack of descriptors or memory.
 const PAUSE: u64 = 100_000_000;
+
+/// The most failed connections that one call skips. A permanent error must not block the loop.
+const MAX_FAILED: usize = 64;
+
+/// The errors of accept(2) that concern one connection: its network is gone, it was reset, or a
+/// firewall forbids it.
+const OF_ONE_CONNECTION: &[i32] = &[
+    libc::ECONNABORTED,
+    libc::ECONNRESET,
+    libc::EHOSTDOWN,
+    libc::EHOSTUNREACH,
+    libc::ENETDOWN,
+    libc::ENETUNREACH,
+    libc::ENOPROTOOPT,
+    libc::EOPNOTSUPP,
+    libc::EPERM,
+    libc::EPROTO,
+    libc::ETIMEDOUT,
+    libc::EINTR,
+    #[cfg(target_os = "linux")]
+    libc::ENONET,
+];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
@@ -86,10 +111,6 @@ impl Listeners {
         Ok(at)
     }
 
-    pub const fn is_empty(&self) -> bool {
-        self.sockets.is_empty()
-    }
-
     /// The TCP addresses, in the order in which they were bound.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.sockets.iter().filter_map(|(_, endpoint)| endpoint.tcp())
@@ -115,7 +136,7 @@ impl Listeners {
         self.due = self.due.and(Some(Nanos::ZERO));
     }
 
-    /// Calls [`Listeners::accept`] if an attempt is due. An error starts a pause.
+    /// Returns the next connection, if an attempt is due. An error starts a pause.
     pub fn accept_due(&mut self, now: Nanos) -> io::Result<Option<Accepted>> {
         if self.due.is_none_or(|at| at > now) {
             return Ok(None);
@@ -131,16 +152,62 @@ impl Listeners {
     }
 
     /// Returns the next connection, or `None` if no socket has one.
-    pub fn accept(&mut self) -> io::Result<Option<Accepted>> {
+    fn accept(&mut self) -> io::Result<Option<Accepted>> {
         for _ in 0..self.sockets.len() {
             self.last = (self.last + 1) % self.sockets.len();
             let (listener, endpoint) = &self.sockets[self.last];
-            if let Some((socket, from)) = accept::next(|| listener.accept())? {
+            if let Some((socket, from)) = next(|| listener.accept())? {
                 let from = from.unwrap_or(LOCAL);
                 let (security, queue_bytes) = (endpoint.security, self.queue_bytes);
                 return Ok(Some(Accepted { socket, from, security, queue_bytes }));
             }
         }
         Ok(None)
+    }
+}
+
+/// Returns the next connection from `accept`, or `None` if no connection is waiting.
+fn next<T>(mut accept: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
+    let mut failed = 0;
+    loop {
+        match accept() {
+            Ok(connection) => return Ok(Some(connection)),
+            Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(None),
+            Err(e) if failed < MAX_FAILED && is_of_one_connection(&e) => failed += 1,
+            Err(e) => return Err(e),
+        }
+    }
+}
+
+fn is_of_one_connection(error: &io::Error) -> bool {
+    error.raw_os_error().is_some_and(|code| OF_ONE_CONNECTION.contains(&code))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accept_error_of_one_connection_does_not_stop_the_next() {
+        for code in OF_ONE_CONNECTION {
+            let mut results = vec![Ok(7), Err(io::Error::from_raw_os_error(*code))];
+            let taken = next(|| results.pop().expect("no third call"));
+            assert_eq!(taken.expect("the next connection"), Some(7), "errno {code}");
+        }
+    }
+
+    #[test]
+    fn accept_error_of_the_process_and_one_without_end_are_returned() {
+        for code in [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM, libc::EINVAL] {
+            let mut calls = 0;
+            let taken = next::<()>(|| {
+                calls += 1;
+                Err(io::Error::from_raw_os_error(code))
+            });
+            assert_eq!((taken.unwrap_err().raw_os_error(), calls), (Some(code), 1));
+        }
+        let taken = next::<()>(|| Err(io::Error::from_raw_os_error(libc::EPERM)));
+        assert_eq!(taken.unwrap_err().raw_os_error(), Some(libc::EPERM));
+        assert!(matches!(next::<()>(|| Err(ErrorKind::WouldBlock.into())), Ok(None)));
     }
 }

@@ -1,6 +1,5 @@
 //! Sockets and TLS for all ports. This module knows no requests.
 
-pub mod accept;
 pub mod listeners;
 pub mod os_network;
 mod socket_batch;

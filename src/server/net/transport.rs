@@ -1,6 +1,6 @@
 //! A socket with or without TLS: what connections read from and write to.
 //!
-//! Invariants: reads and writes never block, and [`Transport::note_read`] reports exactly when the
+//! Invariants: reads and writes never block, and [`Transport::readable`] is false exactly when the
 //! caller must wait for the next edge. If a client does not use TLS on a TLS port, only its first
 //! bytes are read. They select the protocol of the error ([`Transport::is_plain_on_tls`]).
 
@@ -9,7 +9,7 @@ use crate::net::tls_config::Place;
 use beachdb_base::Nanos;
 use beachdb_base::access::COMMON_NAME;
 use beachdb_base::limits::TLS_HANDSHAKE_NS;
-use beachdb_env::net::Stream;
+use beachdb_env::net::{Event, Stream};
 use beachdb_tls::Session;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
@@ -36,6 +36,12 @@ enum Step {
 pub struct Transport {
     socket: Box<dyn Stream>,
     tls: Option<Box<Session>>,
+    /// The socket may have bytes: an edge was seen, and no read has emptied it since.
+    pub readable: bool,
+    /// The other side has closed its end. The end of the stream brings no edge of its own.
+    is_closed: bool,
+    /// An urgent byte has come, and no read has blocked since. A read stops before such a byte.
+    is_urgent: bool,
     /// TLS is expected, and nothing was read yet.
     awaits_first_byte: bool,
     plain_on_tls: bool,
@@ -51,14 +57,15 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// An accepted connection. `tls` is set if its port uses TLS.
+    /// An accepted connection, on which bytes may have arrived. `tls` is set if its port uses TLS.
     pub fn accepted(now: Nanos, socket: Box<dyn Stream>, tls: Option<Session>) -> Self {
-        let awaits_first_byte = tls.is_some();
-        let tls = tls.map(Box::new);
         Self {
             socket,
-            tls,
-            awaits_first_byte,
+            awaits_first_byte: tls.is_some(),
+            tls: tls.map(Box::new),
+            readable: true,
+            is_closed: false,
+            is_urgent: false,
             plain_on_tls: false,
             allows_plain: false,
             introduced: false,
@@ -127,10 +134,9 @@ impl Transport {
 
     /// A connection that this side opens.
     pub fn dialed(now: Nanos, socket: Box<dyn Stream>, tls: Option<Session>) -> Self {
-        Self { awaits_first_byte: false, ..Self::accepted(now, socket, tls) }
+        Self { awaits_first_byte: false, readable: false, ..Self::accepted(now, socket, tls) }
     }
 
-    /// The socket, to ask about the connection.
     pub fn socket(&self) -> &dyn Stream {
         &*self.socket
     }
@@ -218,35 +224,52 @@ impl Transport {
         self.socket.shutdown().map(|()| true)
     }
 
-    /// Interprets the result of a read into `capacity` bytes. Sets `readable` to whether more may
-    /// follow without another edge. `read_closed` is true if the other side has closed its sending
-    /// side. Returns `None` if no bytes are available now.
+    /// Records an edge, and returns whether the socket should be read.
+    pub const fn on_event(&mut self, event: Event) -> bool {
+        let is_readable = event.is_readable || event.is_closed;
+        self.readable |= is_readable;
+        self.is_closed |= event.is_closed;
+        self.is_urgent |= event.is_urgent;
+        is_readable
+    }
+
+    /// Whether the other side has closed its end.
+    pub const fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Reads once. Returns `None` if no bytes are available now.
+    pub fn read_once(&mut self, to: &mut [u8]) -> io::Result<Option<usize>> {
+        let read = self.read(to);
+        self.note_read(read, to.len())
+    }
+
+    /// The same for a read that is done, into a buffer of `capacity` bytes.
     pub fn note_read(
-        &self,
-        readable: &mut bool,
-        read_closed: bool,
+        &mut self,
         read: io::Result<usize>,
         capacity: usize,
     ) -> io::Result<Option<usize>> {
-        match read {
+        let read = match read {
             Ok(n) => {
-                // A short read has emptied the socket, so the next byte brings the next edge. The
-                // end of the stream brings no further edge, though. TLS knows whether it has
-                // buffered bytes.
+                // A short read has emptied the socket, so the next byte brings the next edge. TLS
+                // knows whether it has buffered bytes.
                 let more = match &self.tls {
                     None => n == capacity && !beachdb_base::planted!(FullReadEmptiesSocket),
                     Some(tls) => tls.may_have_more(),
                 };
-                *readable = n > 0 && (more || read_closed);
+                self.readable = n > 0 && (more || self.is_closed || self.is_urgent);
                 Ok(Some(n))
             }
             // There may be more: a signal came, or TLS has done enough for one turn.
             Err(e) if e.kind() == ErrorKind::Interrupted => Ok(None),
             Err(e) => {
-                *readable = false;
+                self.readable = false;
                 if e.kind() == ErrorKind::WouldBlock { Ok(None) } else { Err(e) }
             }
-        }
+        };
+        self.is_urgent &= self.readable;
+        read
     }
 }
 
@@ -316,10 +339,8 @@ mod tests {
         let mut client = clients.remove(0);
         let mut transport = Transport::accepted(Nanos::ZERO, sockets.remove(0), None);
         let read = |transport: &mut Transport| {
-            let mut readable = true;
-            let read = transport.read(&mut [0; 4]);
-            let n = transport.note_read(&mut readable, false, read, 4).unwrap();
-            (n, readable)
+            transport.readable = true;
+            (transport.read_once(&mut [0; 4]).unwrap(), transport.readable)
         };
         assert_eq!(read(&mut transport), (None, false), "an edge for nothing");
         client.write_all(b"sixteen and more").unwrap();

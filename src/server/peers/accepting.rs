@@ -4,12 +4,13 @@
 //! [connection limits](super::limits). The field `known` of the reply has the sender's incarnation
 //! in the membership, so both sides can log a changed disk.
 
-use super::{Happened, Kind, Peers, Standing};
+use super::{Happened, Kind, Peers, known_incarnation};
 use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
 use crate::peers::link::PeerLink;
 use beachdb_base::Nanos;
 use beachdb_env::net::Stream;
+use beachdb_node::Node;
 use beachdb_node::handshake::{self, Verdict};
 use beachdb_proto::SurveyReply;
 use beachdb_proto::peer::{Lane, PeerHello};
@@ -73,15 +74,9 @@ impl Peers {
     }
 
     /// Answers HELLO.
-    pub(super) fn judge(
-        &mut self,
-        now: Nanos,
-        token: usize,
-        hello: PeerHello,
-        standing: &dyn Standing,
-    ) {
+    pub(super) fn judge(&mut self, now: Nanos, token: usize, hello: PeerHello, local: &Node) {
         // The node learns why it was called, even if the link is refused.
-        let receiver = standing.receiver(now, self.has_derived_number);
+        let receiver = local.receiver(now, self.has_derived_number);
         let Verdict { report, answer } = handshake::judge(&self.me, &receiver, &hello);
         if let Some(report) = report {
             let (address, cluster) = (hello.peer_address.clone(), hello.cluster_uid);
@@ -93,10 +88,10 @@ impl Peers {
             self.misdialed_by(&hello);
         }
 
-        let known = standing.known(hello.replica.node);
+        let known = known_incarnation(local, hello.replica.node);
         let answer = answer.and_then(|()| {
             self.supersede(now, token, &hello);
-            self.check_connections(now, &hello.replica, standing)
+            self.check_connections(now, &hello.replica, local)
         });
         let Some(socket) = self.sockets.get_mut(&token) else { return };
         let Kind::Accepted { address, from } = &mut socket.kind else { return };

@@ -14,9 +14,10 @@
 //! | has applied the caller's removal | must learn of it |
 //! | stays without a leader | may be a leader that joined while the node was down |
 
-use super::{Kind, Peers, Standing};
+use super::{Kind, Peers, proven_address};
 use beachdb_base::Nanos;
 use beachdb_base::address::Address;
+use beachdb_node::Node;
 use beachdb_proto::peer::PeerHello;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
@@ -45,7 +46,7 @@ impl Peers {
         now: Nanos,
         token: usize,
         hello: Option<&PeerHello>,
-        standing: &dyn Standing,
+        local: &Node,
     ) -> bool {
         let Some(socket) = self.sockets.get(&token) else { return false };
         let (Kind::Accepted { address, .. }, Some(caller)) = (&socket.kind, socket.stream.tls())
@@ -62,14 +63,14 @@ impl Peers {
         let is_named = |address: &str| {
             Address::parse(address).is_ok_and(|address| caller.peer_is_for(address.host))
         };
-        let mut is_member = is_named(&self.me.peer_address)
-            || self.me.expectations.others().iter().any(|address| is_named(address));
-        standing.each_wanted(&mut |node, address| {
-            is_member |= is_named(address) || is_named(standing.proven_address(node));
-        });
-        standing.each_planned(&mut |address| is_member |= is_named(address));
+        let is_member = is_named(&self.me.peer_address)
+            || self.me.expectations.others().iter().any(|address| is_named(address))
+            || local
+                .wants_links()
+                .any(|(node, at)| is_named(at) || is_named(proven_address(local, node)))
+            || local.planned_addresses().any(is_named);
         let advertised = hello.filter(|hello| is_named(&hello.peer_address));
-        if is_member || advertised.is_some_and(|hello| self.needs(now, hello, standing)) {
+        if is_member || advertised.is_some_and(|hello| self.needs(now, hello, local)) {
             return false;
         }
 
@@ -87,8 +88,8 @@ impl Peers {
     }
 
     /// Whether this node must hear a caller that it does not know as a member.
-    fn needs(&mut self, now: Nanos, hello: &PeerHello, standing: &dyn Standing) -> bool {
-        let node = standing.receiver(now, self.has_derived_number);
+    fn needs(&mut self, now: Nanos, hello: &PeerHello, local: &Node) -> bool {
+        let node = local.receiver(now, self.has_derived_number);
         if node.is_blank || self.me.cluster_uid.is_none() {
             return true;
         }
@@ -96,7 +97,7 @@ impl Peers {
             return node.voters_since.is_some() && !hello.cluster_uid.is_none();
         }
         node.removed.contains(&hello.replica)
-            || self.refusals.is_overdue(now, standing.has_leader())
+            || self.refusals.is_overdue(now, local.raft().leader().is_some())
     }
 }
 

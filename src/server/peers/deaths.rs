@@ -11,7 +11,7 @@
 //! A frozen process still accepts connections, and an unreachable host does not answer. A firewall
 //! that rejects connections looks like a death, which Raft tolerates.
 
-use super::dial_state::Purpose;
+use super::dialing::Purpose;
 use super::{Happened, Peers, Socket};
 use beachdb_base::ReplicaId;
 use beachdb_proto::peer::Lane;

@@ -25,10 +25,9 @@
 //!   flags, these numbers are hashes of the new addresses. A wrong node refuses the call.
 
 use super::deaths::DeathWatch;
-use super::dial_state::{Dial, Purpose};
 use super::names::RESOLVE_NS;
 use super::tcp_meter::TcpMeter;
-use super::{Happened, Kind, Peers, Standing};
+use super::{Happened, Kind, Peers, known_incarnation, proven_address};
 use crate::net::transport::Transport;
 use crate::observation::metrics::Durations;
 use crate::observation::metrics::etcd::ByteCounts;
@@ -39,7 +38,7 @@ use beachdb_base::limits::PEER_OUTPUT_BYTES;
 use beachdb_base::{LogIndex, Member, Nanos, NodeId, ReplicaId};
 use beachdb_node::ProbeKind;
 use beachdb_node::handshake::{self, Call, HelloExtensions};
-use beachdb_node::{Event, PeerFacts};
+use beachdb_node::{Event, Node, PeerFacts};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PeerHello, PeerWelcome};
 use beachdb_proto::{Survey, SurveyReply};
@@ -78,6 +77,34 @@ const INTRODUCTION_NS: u64 = 5_000_000_000;
 
 /// How often an introduction is repeated if its connection was opened and then closed.
 const INTRODUCTION_RETRIES: u32 = 4;
+
+/// What a connection is dialed for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// To send messages to a node.
+    Lane(NodeId, Lane),
+    /// To find out who is there.
+    Introduction(u64),
+}
+
+/// The state of dialing on one lane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Dial {
+    /// Not dialed, and not about to be.
+    Idle,
+    /// The next attempt is at this time.
+    Waiting(Nanos),
+    /// A name is being resolved, until this time at most.
+    Resolving(Nanos),
+    /// A connection is up, or is being opened.
+    Open(usize),
+}
+
+impl Dial {
+    pub const fn token(self) -> Option<usize> {
+        if let Self::Open(token) = self { Some(token) } else { None }
+    }
+}
 
 /// One lane to a peer.
 #[derive(Debug)]
@@ -161,7 +188,6 @@ impl Slot {
     }
 }
 
-/// Another node.
 #[derive(Debug, Default)]
 pub struct Peer {
     /// Its address in the membership, or in `--initial-cluster`.
@@ -233,10 +259,6 @@ impl Peer {
         }
     }
 
-    fn is_wanted(&self) -> bool {
-        self.stated.is_some() || self.inbound > 0
-    }
-
     /// Sets its address from the membership or from `--initial-cluster`. `known` is its incarnation
     /// in the membership, or 0. After a change, returns the connections that lead to a different
     /// incarnation, or that are being opened to a different address.
@@ -272,11 +294,8 @@ impl Peer {
         is_other: impl Fn(ReplicaId) -> bool,
         is_elsewhere: bool,
     ) -> Vec<usize> {
-        let is_outdated = |slot: &Slot| match slot.dial {
-            Dial::Open(token) if slot.replica.map_or(is_elsewhere, &is_other) => Some(token),
-            _ => None,
-        };
-        self.slots.iter().filter_map(is_outdated).collect()
+        let is_outdated = |slot: &&Slot| slot.replica.map_or(is_elsewhere, &is_other);
+        self.slots.iter().filter(is_outdated).filter_map(|slot| slot.dial.token()).collect()
     }
 
     /// The member itself has dialed this node, and sent this address, or none. A node that was
@@ -372,24 +391,24 @@ impl Peers {
     }
 
     /// Updates the list of peers to the nodes that the node needs to reach.
-    pub(super) fn follow(&mut self, now: Nanos, standing: &dyn Standing) {
+    pub(super) fn follow(&mut self, now: Nanos, local: &Node) {
         // Nothing changes while the members stay the same, and only they are connected.
-        let stamp = standing.stamp();
+        let stamp = local.members_stamp();
         let is_known = std::mem::replace(&mut self.followed, stamp) == stamp && stamp.is_some();
         if is_known && self.peers.values().all(Peer::is_settled) {
-            debug_assert!(self.has_followed(standing), "the stamp has missed a change");
+            debug_assert!(self.has_followed(local), "the stamp has missed a change");
             return;
         }
 
         let mut wanted = BTreeSet::new();
         let mut outdated = Vec::new();
-        standing.each_wanted(&mut |node, address| {
+        for (node, address) in local.wants_links() {
             wanted.insert(node);
             let peer = self.peers.entry(node).or_default();
-            peer.is_claimed = standing.claims(node, address);
-            standing.proven_address(node).clone_into(&mut peer.proven);
-            outdated.extend(peer.set_stated(address, standing.known(node)));
-        });
+            peer.is_claimed = local.claims(node, address);
+            proven_address(local, node).clone_into(&mut peer.proven);
+            outdated.extend(peer.set_stated(address, known_incarnation(local, node)));
+        }
         for token in outdated {
             self.close(now, token, "the membership entry of the node has changed");
         }
@@ -398,7 +417,7 @@ impl Peers {
             if !wanted.contains(node) {
                 peer.stated = None;
             }
-            if !peer.is_wanted() {
+            if peer.stated.is_none() && peer.inbound == 0 {
                 gone.push(*node);
             }
         }
@@ -408,19 +427,16 @@ impl Peers {
     }
 
     /// Whether the peers agree with the node.
-    fn has_followed(&self, standing: &dyn Standing) -> bool {
-        let mut equal = 0;
-        let mut wanted = 0;
-        standing.each_wanted(&mut |node, address| {
-            wanted += 1;
-            equal += usize::from(self.peers.get(&node).is_some_and(|peer| {
+    fn has_followed(&self, local: &Node) -> bool {
+        let agrees = |(node, address): (NodeId, &str)| {
+            self.peers.get(&node).is_some_and(|peer| {
                 peer.stated.as_deref() == Some(address)
-                    && peer.known == standing.known(node)
-                    && peer.proven == standing.proven_address(node)
-                    && peer.is_claimed == standing.claims(node, address)
-            }));
-        });
-        equal == wanted && wanted == self.peers.len()
+                    && peer.known == known_incarnation(local, node)
+                    && peer.proven == proven_address(local, node)
+                    && peer.is_claimed == local.claims(node, address)
+            })
+        };
+        local.wants_links().all(agrees) && local.wants_links().count() == self.peers.len()
     }
 
     fn drop_peer(&mut self, now: Nanos, node: NodeId) {
@@ -514,28 +530,24 @@ impl Peers {
     }
 
     /// Starts the attempts that are due, and ends those that have timed out.
-    pub(super) fn dial_all(&mut self, now: Nanos, standing: &dyn Standing) {
+    pub(super) fn dial_all(&mut self, now: Nanos, local: &Node) {
         if self.next_dial().is_none_or(|at| at > now) {
             return;
         }
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in nodes {
             for lane in Lane::ALL {
-                self.poll_lane(now, node, lane, standing);
+                self.poll_lane(now, node, lane, local);
             }
         }
-        let late: Vec<u64> = self
-            .introductions
-            .iter()
-            .filter(|(_, introduction)| introduction.deadline <= now)
-            .map(|(id, _)| *id)
-            .collect();
+        let late = self.introductions.iter().filter(|(_, it)| it.deadline <= now);
+        let late: Vec<u64> = late.map(|(id, _)| *id).collect();
         for id in late {
             self.answer_introduction(now, id, Err("it did not respond within 5 s".to_owned()));
         }
     }
 
-    fn poll_lane(&mut self, now: Nanos, node: NodeId, lane: Lane, standing: &dyn Standing) {
+    fn poll_lane(&mut self, now: Nanos, node: NodeId, lane: Lane, local: &Node) {
         let call = self.call_to(node);
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if peer.due_at(lane).is_none_or(|at| at > now) {
@@ -550,7 +562,7 @@ impl Peers {
             _ if lane == Lane::Bulk && slot.held.is_empty() => slot.dial = Dial::Idle,
             Dial::Idle | Dial::Waiting(_) => {
                 // A cluster may have stopped before its roster had any names.
-                let mut extensions = standing.extensions(node);
+                let mut extensions = local.extensions(node);
                 extensions.name =
                     extensions.name.or_else(|| self.me.expectations.name_at(&address));
                 slot.statement = (call, extensions);

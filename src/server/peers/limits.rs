@@ -17,10 +17,10 @@
 //! that this node does not know yet. A node that claims to be a member is believed, because the
 //! port has no passwords.
 
-use super::{Kind, Peers, Socket, Standing};
+use super::{Kind, Peers, Socket, has_members, known_incarnation};
 use beachdb_base::limits::MAX_FRAME_BYTES;
 use beachdb_base::{Nanos, ReplicaId};
-use beachdb_proto::peer::PeerHello;
+use beachdb_node::Node;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
 /// Most connections from peers. The next one receives `TOO_MANY_CONNECTIONS` and is closed. If it
@@ -42,19 +42,9 @@ const MAX_GREETED: usize = 64;
 /// Smaller frames are not counted, because one read of any connection may bring this much.
 const SMALL_BYTES: usize = 64 << 10;
 
-fn is_member(replica: &ReplicaId, standing: &dyn Standing) -> bool {
-    let known = standing.known(replica.node);
+fn is_member(replica: &ReplicaId, local: &Node) -> bool {
+    let known = known_incarnation(local, replica.node);
     known != 0 && known == replica.incarnation
-}
-
-impl Socket {
-    /// The node that dialed it, if it is an accepted connection and HELLO has arrived.
-    pub(super) fn dialer(&self) -> Option<&PeerHello> {
-        match &self.kind {
-            Kind::Accepted { from, .. } => from.as_ref(),
-            Kind::Dialed { .. } => None,
-        }
-    }
 }
 
 impl Peers {
@@ -64,14 +54,8 @@ impl Peers {
         if self.sockets.values().filter(accepted).count() < MAX_PEER_CONNECTIONS + MAX_GREETED {
             return;
         }
-        let unknown = |socket: &Socket| matches!(socket.kind, Kind::Accepted { from: None, .. });
-        let oldest = self
-            .sockets
-            .iter()
-            .filter(|(_, socket)| unknown(socket))
-            .min_by_key(|(_, socket)| socket.link.since())
-            .map(|(token, _)| *token);
-        if let Some(token) = oldest {
+        let unknown = self.tokens_of(|it| matches!(it.kind, Kind::Accepted { from: None, .. }));
+        if let Some(token) = unknown.into_iter().min_by_key(|it| self.sockets[it].link.since()) {
             self.counts.refused += 1;
             self.close(now, token, "too many connections have not identified themselves");
         }
@@ -83,7 +67,7 @@ impl Peers {
         &mut self,
         now: Nanos,
         replica: &ReplicaId,
-        standing: &dyn Standing,
+        local: &Node,
     ) -> Result<(), ErrorReply> {
         let full = |message: String| {
             let mut error =
@@ -96,12 +80,12 @@ impl Peers {
         for (token, socket) in &self.sockets {
             let Some(dialer) = socket.dialer() else { continue };
             all += 1;
-            if !is_member(&dialer.replica, standing) {
+            if !is_member(&dialer.replica, local) {
                 non_members.push((socket.link.since(), *token));
             }
         }
-        let member = is_member(replica, standing);
-        if !member && standing.has_members() && non_members.len() >= MAX_NON_MEMBER_CONNECTIONS {
+        let member = is_member(replica, local);
+        if !member && has_members(local) && non_members.len() >= MAX_NON_MEMBER_CONNECTIONS {
             return full(format!(
                 "this node accepts at most {MAX_NON_MEMBER_CONNECTIONS} connections from nodes that are not members, and the connecting \
                  node is not a member"
@@ -123,26 +107,26 @@ impl Peers {
     }
 
     /// Checks the memory of all incomplete frames, after this connection was read.
-    pub(super) fn check_input(&mut self, now: Nanos, token: usize, standing: &dyn Standing) {
+    pub(super) fn check_input(&mut self, now: Nanos, token: usize, local: &Node) {
         let held = |socket: &Socket| Some(socket.link.held()).filter(|held| *held > SMALL_BYTES);
         let Some(this) = self.sockets.get(&token).filter(|socket| held(socket).is_some()) else {
             return;
         };
-        let mine = this.dialer().is_none_or(|dialer| !is_member(&dialer.replica, standing));
+        let mine = this.dialer().is_none_or(|dialer| !is_member(&dialer.replica, local));
         let mut all = 0;
         let mut of_non_members = 0;
         let mut largest = None;
         for (token, socket) in &self.sockets {
             let (Some(held), Some(dialer)) = (held(socket), socket.dialer()) else { continue };
             all += held;
-            if !is_member(&dialer.replica, standing) {
+            if !is_member(&dialer.replica, local) {
                 of_non_members += held;
                 largest = largest.max(Some((held, *token)));
             }
         }
         let victim = if all > MAX_PEER_INPUT_BYTES {
             largest.map_or(token, |(_, token)| token)
-        } else if mine && standing.has_members() && of_non_members > MAX_NON_MEMBER_INPUT_BYTES {
+        } else if mine && has_members(local) && of_non_members > MAX_NON_MEMBER_INPUT_BYTES {
             token
         } else {
             return;
@@ -153,8 +137,7 @@ impl Peers {
         let mut error = ErrorReply::new(ErrorCode::Busy, Effect::NotApplied, message);
         error.retry_after_ms = 1_000;
         let Some(socket) = self.sockets.get(&victim) else { return };
-        let unknown = || "unknown".to_owned();
-        let who = socket.dialer().map_or_else(unknown, |dialer| dialer.replica.to_string());
+        let who = socket.dialer_name();
         self.refuse(now, victim, error);
         log_once!(
             warn,

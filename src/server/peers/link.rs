@@ -78,7 +78,6 @@ enum Stage {
     Greeting,
     /// `peers` has yet to accept or refuse the HELLO.
     Judging,
-    /// The handshake is complete.
     Up,
     /// The link sends its last bytes.
     Closing,
@@ -108,13 +107,11 @@ pub enum Received {
 /// Why a link ends.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Broken {
-    /// The peer refused us.
     #[error("refused: {0}")]
     Refused(ErrorReply),
     /// The peer sent an unexpected or invalid frame.
     #[error("{0}")]
     Invalid(String),
-    /// It was silent for too long.
     #[error("{0}")]
     Silent(&'static str),
 }
@@ -140,9 +137,9 @@ pub struct PeerLink {
     round_trip_ns: Option<u64>,
     dropped_at: Option<Nanos>,
     /// The reply to PING.
-    pong: PeerPong,
+    pub pong: PeerPong,
     /// The notice to send after the next reply to PING, if the peer is a replaced member.
-    notice: Option<Notice>,
+    pub notice: Option<Notice>,
 }
 
 impl PeerLink {
@@ -180,7 +177,6 @@ impl PeerLink {
         link
     }
 
-    /// A link that this node has accepted.
     pub fn accepted(now: Nanos) -> Self {
         Self::new(now, Side::Accepted)
     }
@@ -348,16 +344,6 @@ impl PeerLink {
         self.send_control(now, &PeerFrame::Welcome(welcome));
     }
 
-    /// Sets the reply to future PINGs.
-    pub const fn set_pong(&mut self, pong: PeerPong) {
-        self.pong = pong;
-    }
-
-    /// Sets the notice to send after the next reply to PING.
-    pub fn set_notice(&mut self, notice: Option<Notice>) {
-        self.notice = notice;
-    }
-
     /// Sends the peer the reason for the refusal; then the link ends.
     pub fn refuse(&mut self, now: Nanos, error: ErrorReply) {
         // The dialing side sends no refusal, because it has no request to answer.
@@ -440,7 +426,6 @@ impl PeerLink {
         }
     }
 
-    /// Queues a notice of removal.
     pub fn send_notice(&mut self, notice: &Notice) {
         self.queue(Class::Urgent, 1_024, |out| notice.encode(out).is_ok());
     }
@@ -510,7 +495,6 @@ impl PeerLink {
         Ok(wrote)
     }
 
-    /// Unsent bytes.
     pub const fn unsent(&self) -> usize {
         self.out.len()
     }
@@ -551,7 +535,6 @@ impl PeerLink {
         self.heard_at
     }
 
-    /// The last PING's round trip.
     pub const fn round_trip_ns(&self) -> Option<u64> {
         self.round_trip_ns
     }

@@ -19,9 +19,7 @@
 //! | `accepting` | The listener, and the reply to HELLO |
 //! | `limits` | The limits on connections and memory, for members and for other nodes |
 //! | `clusters` | Keeps the nodes of different clusters apart |
-//! | `notices` | The frames by which a node learns of its removal |
-//! | `pulses` | The frames by which members compare their health |
-//! | `reports` | The frames for the page |
+//! | `side_frames` | Pulses, notices of removal, and reports for the page |
 //! | `log_repeats` | The suppression of repeated log lines |
 //!
 //! # Invariants
@@ -59,22 +57,18 @@ mod accepting;
 mod callers;
 mod clusters;
 mod deaths;
-mod dial_state;
 mod dialing;
 mod limits;
 mod link;
 mod log_repeats;
 mod names;
-mod notices;
-mod pulses;
-mod reports;
+mod side_frames;
 mod status;
 mod tcp_meter;
 
 pub use dialing::LISTEN_NS;
 pub use handshake::Me;
 
-use crate::clients::client::ShortReads;
 use crate::net::listeners::Listeners;
 use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
@@ -83,15 +77,14 @@ use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::MembersStamp;
-use beachdb_node::handshake::{self, HelloExtensions, Receiver, Report};
-use beachdb_node::{Event, NodeState, PeerFacts};
+use beachdb_node::handshake::{self, Report};
+use beachdb_node::{Event, Node, NodeState, PeerFacts};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
 use beachdb_proto::{Notice, Pulse, Survey, SurveyReply};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
-use dial_state::{Dial, Purpose};
-use dialing::{Introduction, Peer};
+use dialing::{Dial, Introduction, Peer, Purpose};
 use log_repeats::LogRepeats;
 use names::Names;
 use std::collections::{BTreeMap, VecDeque};
@@ -109,63 +102,24 @@ pub const LISTEN: usize = 3;
 const FIRST: usize = 1 << 16;
 const END: usize = 1 << 32;
 
-/// The state of the node that handshakes and dialing need.
-pub trait Standing {
-    /// Whether this node is blank: it has not voted, nor acknowledged an entry.
-    fn is_blank(&self) -> bool;
-    /// A checksum of the initial members while the node is blank and about to form a cluster.
-    /// Otherwise it is 0.
-    fn list(&self) -> u32;
-    /// The incarnation of a node in the membership, or 0 if it is not a member.
-    fn known(&self, node: NodeId) -> u64;
-    /// Whether it knows any members.
-    fn has_members(&self) -> bool;
-    /// Whether it knows the present leader.
-    fn has_leader(&self) -> bool {
-        true
-    }
-    /// Calls `visit` with each node that this one should reach, and with its known address.
-    fn each_wanted(&self, visit: &mut dyn FnMut(NodeId, &str));
-    /// Calls `visit` with the peer address of each planned member.
-    fn each_planned(&self, _visit: &mut dyn FnMut(&str)) {}
-    /// Changes whenever the wanted nodes, their incarnations, or their claims may have changed.
-    /// With `None`, they may change in any turn.
-    fn stamp(&self) -> Option<MembersStamp> {
-        None
-    }
-    /// The node's relation to its cluster.
-    fn state(&self) -> NodeState {
-        NodeState::Serving
-    }
-    /// The state on which the reply to HELLO depends.
-    fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver;
-    /// What this node adds to its HELLO for a member.
-    fn extensions(&self, _to: NodeId) -> HelloExtensions {
-        HelloExtensions::default()
-    }
-    /// The notice for a replica that has dialed this node, if another one has replaced it.
-    fn notice_of_replacement(&self, _to: ReplicaId) -> Option<Notice> {
-        None
-    }
-    /// The last address at which a member is known to have answered; empty for other nodes.
-    fn proven_address(&self, _node: NodeId) -> &str {
-        ""
-    }
-    /// Whether a call to this node at this address is a claim.
-    fn claims(&self, _node: NodeId, _address: &str) -> bool {
-        false
-    }
+/// The incarnation of a node in the membership of the `local` node, or 0 if it is not a member.
+pub fn known_incarnation(local: &Node, node: NodeId) -> u64 {
+    local.raft().membership().member(node).map_or(0, |member| member.replica.incarnation)
+}
+
+fn has_members(local: &Node) -> bool {
+    !local.raft().membership().is_empty()
+}
+
+/// The last address at which a member is known to have answered; empty for other nodes.
+fn proven_address(local: &Node, node: NodeId) -> &str {
+    local.raft().membership().member(node).map_or("", |member| &member.peer_address)
 }
 
 /// An event that the loop passes to the node.
 pub enum Happened {
     /// A link is up. The loop must [`Peers::activate`] it before it informs the node.
-    Up {
-        /// The token of the link.
-        token: usize,
-        /// The peer's description of itself.
-        facts: PeerFacts,
-    },
+    Up { token: usize, facts: PeerFacts },
     /// The process of this peer has died.
     Died(ReplicaId),
     /// The node must learn this from the HELLO of a node with this peer address and cluster.
@@ -186,13 +140,10 @@ pub enum Happened {
     Event(Event),
 }
 
-/// A connection.
 struct Socket {
     stream: Transport,
     link: PeerLink,
     kind: Kind,
-    readable: bool,
-    short_reads: ShortReads,
     queued: bool,
     dirty: bool,
     /// The last time at which a read emptied the socket. All later input arrived after this time.
@@ -208,14 +159,27 @@ enum Kind {
     Accepted { address: SocketAddr, from: Option<PeerHello> },
 }
 
-impl Kind {
+impl Socket {
     /// The node at the other end, or 0 if it is unknown.
     const fn node(&self) -> NodeId {
-        match self {
-            Self::Dialed { purpose: Purpose::Lane(node, _), .. } => *node,
-            Self::Accepted { from: Some(hello), .. } => hello.replica.node,
+        match &self.kind {
+            Kind::Dialed { purpose: Purpose::Lane(node, _), .. } => *node,
+            Kind::Accepted { from: Some(hello), .. } => hello.replica.node,
             _ => NodeId::ZERO,
         }
+    }
+
+    /// The node that dialed it, if it is an accepted connection and HELLO has arrived.
+    const fn dialer(&self) -> Option<&PeerHello> {
+        match &self.kind {
+            Kind::Accepted { from, .. } => from.as_ref(),
+            Kind::Dialed { .. } => None,
+        }
+    }
+
+    /// That node, for the log.
+    fn dialer_name(&self) -> String {
+        self.dialer().map_or_else(|| "unknown".to_owned(), |it| it.replica.to_string())
     }
 }
 
@@ -237,12 +201,13 @@ struct Counts {
 /// All links of a node, with the listener of the peer port and the state of dialing.
 pub struct Peers {
     me: Me,
-    has_derived_number: bool,
-    /// `None` if nodes do not use TLS.
-    tls: Option<PeerTls>,
+    /// This node's number is the hash of its address.
+    pub has_derived_number: bool,
+    /// The certificates for new connections. `None` if nodes do not use TLS.
+    pub tls: Option<PeerTls>,
     /// Whether this node has promised nothing yet, as of this turn.
     blank: bool,
-    /// [`Standing::list`], as of this turn.
+    /// [`Node::list_check`], as of this turn.
     list: u32,
     network: Rc<dyn Network>,
     jobs: Arc<dyn Jobs>,
@@ -318,16 +283,6 @@ impl Peers {
         self.listener
     }
 
-    /// Sets the certificates for new connections. `None` turns TLS off.
-    pub fn set_tls(&mut self, tls: Option<PeerTls>) {
-        self.tls = tls;
-    }
-
-    /// This node's number is the hash of its address.
-    pub const fn set_derived_number(&mut self) {
-        self.has_derived_number = true;
-    }
-
     /// Sets further addresses at which members are dialed if they do not answer at their address in
     /// the membership.
     pub fn set_list(&mut self, list: BTreeMap<NodeId, String>) {
@@ -355,7 +310,7 @@ impl Peers {
         if matches!(socket.kind, Kind::Dialed { connected: false, .. }) {
             return self.check_connected(now, token);
         }
-        let is_readable = socket.short_reads.note(event);
+        let is_readable = socket.stream.on_event(event);
         if event.is_writable && (socket.link.unsent() > 0 || socket.stream.is_unsent()) {
             self.mark_dirty(token);
         }
@@ -369,17 +324,17 @@ impl Peers {
     pub fn turn(
         &mut self,
         now: Nanos,
-        standing: &dyn Standing,
+        local: &Node,
         scratch: &mut [u8],
         happened: &mut Vec<Happened>,
     ) {
-        self.blank = standing.is_blank();
-        self.list = standing.list();
-        self.is_searching = standing.state() == NodeState::Replaying;
-        self.follow(now, standing);
+        self.blank = local.is_blank();
+        self.list = local.list_check();
+        self.is_searching = local.state() == NodeState::Replaying;
+        self.follow(now, local);
         self.accept(now);
-        self.tick(now, standing);
-        self.read_all(now, standing, scratch);
+        self.tick(now, local);
+        self.read_all(now, local, scratch);
         happened.append(&mut self.happened);
     }
 
@@ -416,7 +371,7 @@ impl Peers {
         Some(due).filter(|at| *at != Nanos::MAX)
     }
 
-    fn tick(&mut self, now: Nanos, standing: &dyn Standing) {
+    fn tick(&mut self, now: Nanos, local: &Node) {
         if std::mem::take(&mut self.tick_due) > now {
             return;
         }
@@ -431,7 +386,7 @@ impl Peers {
                 Err(why) => self.close(now, token, &why.to_string()),
             }
         }
-        self.dial_all(now, standing);
+        self.dial_all(now, local);
     }
 
     fn tokens_of(&self, is_meant: impl Fn(&Socket) -> bool) -> Vec<usize> {
@@ -443,38 +398,31 @@ impl Peers {
     }
 
     /// Reads the connections in rotation, until they are empty or the budget is used up.
-    fn read_all(&mut self, now: Nanos, standing: &dyn Standing, scratch: &mut [u8]) {
+    fn read_all(&mut self, now: Nanos, local: &Node, scratch: &mut [u8]) {
         let mut left = PEER_TURN_BYTES;
         while left > 0
             && let Some(token) = self.ready.pop_front()
         {
-            left = left.saturating_sub(self.read(now, token, standing, scratch));
+            left = left.saturating_sub(self.read(now, token, local, scratch));
         }
     }
 
     /// Reads one connection once, and returns the cost in bytes.
-    fn read(
-        &mut self,
-        now: Nanos,
-        token: usize,
-        standing: &dyn Standing,
-        scratch: &mut [u8],
-    ) -> usize {
+    fn read(&mut self, now: Nanos, token: usize, local: &Node, scratch: &mut [u8]) -> usize {
         let cluster_uid = self.me.cluster_uid;
         let Some(socket) = self.sockets.get_mut(&token) else { return 0 };
         socket.queued = false;
         if let Kind::Accepted { from: Some(from), .. } = &socket.kind {
-            let blank = self.blank;
-            let known = standing.known(from.replica.node);
-            socket.link.set_pong(PeerPong { blank, known, cluster_uid });
+            let known = known_incarnation(local, from.replica.node);
+            socket.link.pong = PeerPong { blank: self.blank, known, cluster_uid };
 
             let needs_notice = known != from.replica.incarnation && !from.blank;
             let notice =
-                if needs_notice { standing.notice_of_replacement(from.replica) } else { None };
-            socket.link.set_notice(notice);
+                if needs_notice { local.notice_of_replacement(from.replica) } else { None };
+            socket.link.notice = notice;
         }
         let was_handshaking = socket.stream.is_handshaking();
-        let read = socket.short_reads.read(&mut socket.stream, &mut socket.readable, scratch);
+        let read = socket.stream.read_once(scratch);
         if was_handshaking && !socket.stream.is_handshaking() {
             socket.link.begin_next_step(now);
         }
@@ -489,25 +437,26 @@ impl Peers {
             }
             _ => (0, None),
         };
-        if socket.readable {
+        if socket.stream.readable {
             socket.queued = true;
             self.ready.push_back(token);
         }
         self.counts.bytes_in += total as u64;
-        if let Some(peer) = self.peers.get_mut(&socket.kind.node()) {
+        if let Some(peer) = self.peers.get_mut(&socket.node()) {
             peer.bytes.received += total as u64;
         }
         for received in received.drain(..) {
-            self.on_received(now, token, received, standing);
+            self.on_received(now, token, received, local);
         }
         self.received = received;
-        if let Some(socket) = self.sockets.get_mut(&token).filter(|socket| !socket.readable) {
+        if let Some(socket) = self.sockets.get_mut(&token).filter(|socket| !socket.stream.readable)
+        {
             socket.drained_at = now;
         }
         if let Some(why) = broken {
             self.broken(now, token, &why);
         }
-        self.check_input(now, token, standing);
+        self.check_input(now, token, local);
         match read {
             // The peer has closed its sending side, and may still read the reply.
             Ok(Some(0)) if self.is_closing(token) => self.mark_dirty(token),
@@ -523,16 +472,10 @@ impl Peers {
         total.max(cost)
     }
 
-    fn on_received(
-        &mut self,
-        now: Nanos,
-        token: usize,
-        received: Received,
-        standing: &dyn Standing,
-    ) {
+    fn on_received(&mut self, now: Nanos, token: usize, received: Received, local: &Node) {
         let Some(socket) = self.sockets.get(&token) else { return };
         match (received, &socket.kind) {
-            (Received::Frame(frame), _) => self.on_frame(now, token, frame, standing),
+            (Received::Frame(frame), _) => self.on_frame(now, token, frame, local),
             (Received::Part, Kind::Accepted { from: Some(from), .. })
                 if from.lane == Lane::Raft =>
             {
@@ -540,12 +483,12 @@ impl Peers {
             }
             // A member that has lost its data has another incarnation, and knows no members.
             (Received::Report(frame), Kind::Accepted { from: Some(from), .. })
-                if standing.known(from.replica.node) != 0 || !standing.has_members() =>
+                if known_incarnation(local, from.replica.node) != 0 || !has_members(local) =>
             {
                 self.reports.insert((from.replica.node, frame.is_request()), frame);
             }
             (Received::Survey(survey), _) => {
-                if !self.refuse_application(now, token, None, standing) {
+                if !self.refuse_application(now, token, None, local) {
                     self.happened.push(Happened::Survey { token, survey });
                 }
             }
@@ -561,16 +504,16 @@ impl Peers {
         }
     }
 
-    fn on_frame(&mut self, now: Nanos, token: usize, frame: PeerFrame, standing: &dyn Standing) {
+    fn on_frame(&mut self, now: Nanos, token: usize, frame: PeerFrame, local: &Node) {
         if let PeerFrame::Hello(hello) = &frame
-            && self.refuse_application(now, token, Some(hello), standing)
+            && self.refuse_application(now, token, Some(hello), local)
         {
             return;
         }
         let Some(socket) = self.sockets.get(&token) else { return };
         match (frame, &socket.kind) {
             (PeerFrame::Hello(hello), _) if socket.link.awaits_answer() => {
-                self.judge(now, token, hello, standing);
+                self.judge(now, token, hello, local);
             }
             (PeerFrame::Welcome(welcome), Kind::Dialed { purpose, .. }) => {
                 self.welcomed(now, token, *purpose, welcome);
@@ -626,11 +569,8 @@ impl Peers {
                 }
                 self.close(now, token, &why.to_string());
             }
-            Kind::Accepted { address, from } => {
-                let unknown = || "unknown".to_owned();
-                let node = from.as_ref().map_or_else(unknown, |from| from.replica.to_string());
-                let from = address.ip();
-                let reason = why.to_string();
+            Kind::Accepted { address, .. } => {
+                let (node, from, reason) = (socket.dialer_name(), address.ip(), why.to_string());
                 log_once!(
                     warn,
                     self,
@@ -656,7 +596,7 @@ impl Peers {
     /// Queues a connection whose socket may have bytes.
     fn mark_readable(&mut self, token: usize) {
         let Some(socket) = self.sockets.get_mut(&token) else { return };
-        socket.readable = true;
+        socket.stream.readable = true;
         if !std::mem::replace(&mut socket.queued, true) {
             self.ready.push_back(token);
         }
@@ -692,16 +632,7 @@ impl Peers {
         self.next_token = after(token);
         stream.register(token)?;
         let is_accepted = matches!(kind, Kind::Accepted { .. });
-        let socket = Socket {
-            stream,
-            link,
-            kind,
-            readable: false,
-            short_reads: ShortReads::default(),
-            queued: false,
-            dirty: false,
-            drained_at: now,
-        };
+        let socket = Socket { stream, link, kind, queued: false, dirty: false, drained_at: now };
         self.sockets.insert(token, socket);
         if is_accepted {
             self.mark_readable(token);
@@ -714,10 +645,7 @@ impl Peers {
         self.forget_sender(token);
         let Some(mut socket) = self.sockets.remove(&token) else { return };
         if let Err(e) = socket.stream.shutdown() {
-            log::trace!(
-                "peers: cannot shut down a connection connection={token} error={:?}",
-                e.to_string()
-            );
+            log_failed(token, &e);
         }
         match socket.kind {
             Kind::Dialed { purpose, .. } => {
@@ -751,11 +679,11 @@ impl Peers {
     /// Queues a message if a link to its exact replica is up.
     pub fn send(&mut self, now: Nanos, message: &Message) {
         let lane = lane_of(message);
-        let slot = self.peers.get_mut(&message.to.node).map(|peer| peer.slot_mut(lane));
-        let Some(slot) = slot else {
+        let Some(peer) = self.peers.get_mut(&message.to.node) else {
             self.counts.dropped_no_link += 1;
             return;
         };
+        let slot = peer.slot_mut(lane);
         slot.used_at = now;
         if let Dial::Open(token) = slot.dial
             && slot.replica == Some(message.to)
@@ -846,7 +774,7 @@ impl Peers {
                 // When it would block, the next writable edge makes it dirty again.
                 Ok(n) => {
                     self.counts.bytes_out += n as u64;
-                    if let Some(peer) = self.peers.get_mut(&socket.kind.node()) {
+                    if let Some(peer) = self.peers.get_mut(&socket.node()) {
                         peer.bytes.sent += n as u64;
                     }
                     if socket.link.is_over()

@@ -12,12 +12,11 @@
 //! Each result is used once, so that a node that has moved is found.
 
 use super::Peers;
-use super::dial_state::{Dial, Purpose};
+use super::dialing::{Dial, Purpose};
 use crate::jobs::{self, JobResult};
+use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_MEMBERS;
-use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{JobId, Lane};
-use beachdb_proto::peer::Lane as PeerLane;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
@@ -149,7 +148,12 @@ impl Peers {
         }
         for purpose in purposes {
             match purpose {
-                Purpose::Lane(node, lane) => self.dial_again(now, node, lane),
+                // The attempt begins again, because its HELLO may have become outdated meanwhile.
+                Purpose::Lane(node, lane) => {
+                    if let Some(peer) = self.peers.get_mut(&node) {
+                        peer.slot_mut(lane).dial = Dial::Waiting(now);
+                    }
+                }
                 Purpose::Introduction(_) => self.dial_found(now, purpose, addresses.clone()),
             }
         }
@@ -163,18 +167,13 @@ impl Peers {
             Purpose::Introduction(id) => self.introductions.contains_key(&id),
         }
     }
-
-    /// Begins the attempt again, because its HELLO may have become outdated during the lookup.
-    fn dial_again(&mut self, now: Nanos, node: NodeId, lane: PeerLane) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            peer.slot_mut(lane).dial = Dial::Waiting(now);
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use beachdb_base::NodeId;
+    use beachdb_proto::peer::Lane as PeerLane;
 
     fn want(names: &mut Names, node: u64, member: bool) {
         let purpose = Purpose::Lane(NodeId(node), PeerLane::Raft);

@@ -1,10 +1,10 @@
 //! What STATUS and `/metrics` show of the other nodes.
 
-use super::dial_state::Dial;
-use super::dialing::Peer;
-use super::{Kind, Peers, Socket, Standing};
+use super::dialing::{Dial, Peer};
+use super::{Kind, Peers, Socket, known_incarnation};
 use crate::observation::metrics::{Metric, Scrape, Value, etcd, seconds};
 use beachdb_base::{Nanos, NodeId};
+use beachdb_node::Node;
 use beachdb_proto::documents::LinkStatus;
 use beachdb_proto::peer::Lane;
 use std::fmt::Display;
@@ -61,7 +61,7 @@ impl Peers {
 
     /// Adds the figures. Only links to members are listed, because other nodes choose their own
     /// ids and could create any number of series.
-    pub fn metrics(&self, now: Nanos, standing: &dyn Standing, out: &mut Scrape) {
+    pub fn metrics(&self, now: Nanos, local: &Node, out: &mut Scrape) {
         let inbound = self.sockets.values().filter_map(Socket::dialer).count();
         out.set(Metric::PeerInbound, inbound as u64);
         out.set(Metric::PeerSent, self.counts.sent);
@@ -75,13 +75,17 @@ impl Peers {
         out.set(Metric::PeerAccepted, self.counts.accepted);
         out.set(Metric::PeerRefused, self.counts.refused);
 
-        for (node, peer) in self.peers.iter().filter(|(node, _)| standing.known(**node) != 0) {
+        for (node, peer) in
+            self.peers.iter().filter(|(node, _)| known_incarnation(local, **node) != 0)
+        {
             let slots = Lane::ALL.into_iter().map(|lane| peer.slot(lane));
             let failures = slots.map(|it| it.dropped + it.dropped_no_link + it.dials_failed).sum();
             etcd::add_peer(out, *node, failures, &peer.round_trips, peer.bytes);
         }
 
-        for link in self.status(now).iter().filter(|link| standing.known(NodeId(link.node)) != 0) {
+        for link in
+            self.status(now).iter().filter(|link| known_incarnation(local, NodeId(link.node)) != 0)
+        {
             let labels: &[&dyn Display] = &[&link.node, &link.lane];
             out.add(Metric::LinkUp, labels, Value::Whole(link.is_up().into()));
             out.add(Metric::LinkQueued, labels, Value::Whole(link.queued_bytes));

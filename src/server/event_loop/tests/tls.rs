@@ -92,7 +92,7 @@ impl Turning {
             .load(&self.disk, &Default::default())
             .unwrap()
             .peer;
-        self.it.cx.peers.set_tls(tls.clone());
+        self.it.cx.peers.tls = tls.clone();
         tls.unwrap()
     }
 
@@ -227,7 +227,7 @@ fn turn_begins_few_handshakes_and_none_for_a_client_that_has_left() {
     let mut crowd: Vec<Guest> = (0..9).map(|_| turning.guest()).collect();
     drop(leaving);
     turning.until("a queue", &mut crowd[0], |it, _| {
-        it.waiting() == 10 && it.it.clients.values().any(|client| client.short_reads.is_closed())
+        it.waiting() == 10 && it.it.clients.values().any(|client| client.socket.is_closed())
     });
 
     drop(others);

@@ -57,12 +57,10 @@ pub struct Outbound {
 }
 
 impl Outbound {
-    /// Unsent bytes.
     pub const fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether everything was sent.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
