@@ -317,7 +317,7 @@ mod tests {
         for (from, to) in [
             ("applied 1234", "applied 01234"),
             ("cdef", "CDEF"),
-            ("sstables 12 ", "sstables  12 "),
+            ("tables 12 ", "tables  12 "),
             ("learner", "observer"),
             ("members-at 3\n", "members-at 3\nmembers-at 3\n"),
             ("node 1", "node"),
