@@ -165,19 +165,13 @@ fn per_second(count: u64, seconds: f64) -> String {
 
 fn times(answer: &Answer, stage: Stage) -> String {
     let samples = answer.stage(stage);
-    match (samples.quantile(0.5), samples.quantile(0.99)) {
-        (Some(p50), Some(p99)) => {
-            let p50 = time(p50);
-            let p99 = time(p99);
-            // One unit is enough for both when it is the same.
-            match (p50.split_once(' '), p99.split_once(' ')) {
-                (Some((short, unit)), Some((_, same))) if unit == same => {
-                    format!("{short} / {p99}")
-                }
-                _ => format!("{p50} / {p99}"),
-            }
-        }
-        _ => "-".to_owned(),
+    let [Some(p50), Some(p99)] = [0.5, 0.99].map(|part| samples.quantile(part).map(time)) else {
+        return "-".to_owned();
+    };
+    // One unit is enough for both when it is the same.
+    match (p50.split_once(' '), p99.split_once(' ')) {
+        (Some((short, unit)), Some((_, same))) if unit == same => format!("{short} / {p99}"),
+        _ => format!("{p50} / {p99}"),
     }
 }
 
@@ -235,22 +229,20 @@ fn document(survey: &Survey) -> Value {
         let (Some(number), Ok(answer)) = (node.number, &node.answer) else {
             return json!({"endpoint": node.endpoint, "node": node.number, "error": node.answer.as_ref().err()});
         };
-        let requests: Vec<Value> = answer
-            .outcomes()
-            .into_iter()
-            .filter(|(_, count)| *count > 0)
-            .map(|((kind, outcome), count)| json!({"request": kind, "outcome": outcome, "count": count}))
-            .collect();
-        let stages: serde_json::Map<String, Value> = Stage::ALL
-            .into_iter()
-            .map(|stage| (stage.name(), answer.stage(stage)))
-            .filter(|(_, samples)| samples.count() > 0)
-            .map(|(name, samples)| {
-                let us = |part| samples.quantile(part).map(|ns| ns as f64 / 1e3);
-                let figures = json!({"count": samples.count(), "p50_us": us(0.5), "p99_us": us(0.99)});
-                (name.to_owned(), figures)
-            })
-            .collect();
+        let mut requests = Vec::new();
+        for ((kind, outcome), count) in answer.outcomes() {
+            if count > 0 {
+                requests.push(json!({"request": kind, "outcome": outcome, "count": count}));
+            }
+        }
+        let mut stages = json!({});
+        for stage in Stage::ALL {
+            let samples = answer.stage(stage);
+            let us = |part| samples.quantile(part).map(|ns| ns as f64 / 1e3);
+            if let count @ 1.. = samples.count() {
+                stages[stage.name()] = json!({"count": count, "p50_us": us(0.5), "p99_us": us(0.99)});
+            }
+        }
         json!({
             "endpoint": node.endpoint, "node": number, "role": answer.status.role,
             "lag": lag(survey, number, answer), 
