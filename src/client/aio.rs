@@ -69,7 +69,6 @@
 //! one background thread.
 
 mod call;
-mod cleanups;
 pub(crate) mod client;
 mod driver;
 mod lease;

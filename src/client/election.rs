@@ -59,7 +59,7 @@ impl Election {
         ttl: Duration,
     ) -> Result<Leader, ClientError> {
         let joined = block_on(client.core.contend(Contest::Election, &self.name, value, ttl))?;
-        Contender::new(joined).acquire(client).map(Leader)
+        Contender(Lock::new(joined)).acquire(client).map(Leader)
     }
 
     /// Like [`Election::campaign`], but withdraws and returns `None` after `wait`.
@@ -70,7 +70,8 @@ impl Election {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Leader>, ClientError> {
-        Ok(client.try_lock_with(Contest::Election, &self.name, value, ttl, wait)?.map(Leader))
+        let held = block_on(client.core.try_lock(Contest::Election, &self.name, value, ttl, wait))?;
+        Ok(held.map(Lock::new).map(Leader))
     }
 
     /// The key and the value of the present leader, if there is one. [`Entry::created`] is its
@@ -97,7 +98,7 @@ impl Leader {
     /// Publishes another value. The error is [`ClientError::Lost`] if this candidate no longer
     /// leads. Take a new [guard](Lock::guard) afterwards.
     pub fn proclaim(&self, client: &mut Client, value: &[u8]) -> Result<(), ClientError> {
-        if self.0.commit_guarded(client, Some(value))? { Ok(()) } else { Err(self.0.lost()) }
+        if self.0.commit_guarded(client, Some(value))? { Ok(()) } else { Err(self.0.place.lost()) }
     }
 
     /// Lets the next candidate lead. After an error this happens when the lease expires.

@@ -14,7 +14,7 @@
 //!
 //! [`Lease`] renews itself. [`Client::grant_lease`] and the related methods each send one request.
 
-mod handle;
+pub(crate) mod handle;
 
 pub use crate::core::lifetime::LeaseState;
 pub use handle::Lease;

@@ -467,7 +467,7 @@ impl Client {
 
     /// One page of a range or prefix; [`Client::scan`] asks for all pages.
     pub fn scan_page(&mut self, request: &ScanRequest<'_>) -> Result<ScanReply, ClientError> {
-        block_on(self.core.scan_page(request))
+        Ok(block_on(self.core.read_page(request, false))?.0)
     }
 
     /// Reads one page of a range or prefix from the connected node's state, and returns its age
@@ -476,7 +476,8 @@ impl Client {
         &mut self,
         request: &ScanRequest<'_>,
     ) -> Result<(ScanReply, Staleness), ClientError> {
-        block_on(self.core.scan_page_stale(request))
+        let (reply, staleness) = block_on(self.core.read_page(request, true))?;
+        Ok((reply, staleness.expect("a stale page has an age")))
     }
 
     /// The keys of a range or prefix, all at one moment, fetched page by page. This call fetches
@@ -548,13 +549,12 @@ impl Client {
 
     /// The regions that the node knows. A router, [`Regions`], uses them by itself.
     pub fn regions(&mut self) -> Result<RegionsReply, ClientError> {
-        let response = self.call(&Request::Regions)?;
-        let reply = if let Response::Regions(json) = &response {
-            RegionsReply::from_json(json)
-        } else {
-            None
-        };
-        reply.ok_or_else(|| self.core.unexpected(Opcode::Regions, &response))
+        match self.call(&Request::Regions)? {
+            Response::Regions(json) if let Some(reply) = RegionsReply::from_json(&json) => {
+                Ok(reply)
+            }
+            other => Err(self.core.unexpected(Opcode::Regions, &other)),
+        }
     }
 
     /// Sends one step of a split or of a move. `beachctl region` sends them in the right order.

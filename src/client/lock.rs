@@ -39,15 +39,15 @@ use std::time::Duration;
 /// A place in the queue for a lock. Dropping it leaves the queue.
 #[derive(Debug)]
 #[must_use = "dropping a contender leaves the queue"]
-pub struct Contender {
-    lease: Lease,
-    place: Place,
-}
+pub struct Contender(pub(super) Lock);
 
 /// A lock that was acquired; see the [module](self). Dropping it releases it.
 #[derive(Debug)]
 #[must_use = "dropping a lock releases it"]
-pub struct Lock(Contender);
+pub struct Lock {
+    lease: Lease,
+    pub(super) place: Place,
+}
 
 /// # Locks
 impl Client {
@@ -65,19 +65,7 @@ impl Client {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        self.try_lock_with(Contest::Lock, name, b"", ttl, wait)
-    }
-
-    pub(super) fn try_lock_with(
-        &mut self,
-        contest: Contest,
-        name: &[u8],
-        value: &[u8],
-        ttl: Duration,
-        wait: Duration,
-    ) -> Result<Option<Lock>, ClientError> {
-        let held = block_on(self.core.try_lock(contest, name, value, ttl, wait))?;
-        Ok(held.map(Contender::new).map(Lock))
+        Ok(block_on(self.core.try_lock(Contest::Lock, name, b"", ttl, wait))?.map(Lock::new))
     }
 
     /// Joins the queue for the lock `name` without waiting. The key of the contender gets `value`.
@@ -87,25 +75,21 @@ impl Client {
         value: &[u8],
         ttl: Duration,
     ) -> Result<Contender, ClientError> {
-        block_on(self.core.contend(Contest::Lock, name, value, ttl)).map(Contender::new)
+        block_on(self.core.contend(Contest::Lock, name, value, ttl)).map(Lock::new).map(Contender)
     }
 }
 
 impl Contender {
-    pub(super) fn new((lease, place): (KeptLease<Blocking>, Place)) -> Self {
-        Self { lease: Lease(lease), place }
-    }
-
     /// The lease of its key.
     pub const fn lease(&self) -> &Lease {
-        &self.lease
+        &self.0.lease
     }
 
     /// Waits until all earlier contenders have left. An outage does not end the wait. The error is
     /// [`ClientError::Lost`] if the lease of this contender ends first.
     pub fn acquire(self, client: &mut Client) -> Result<Lock, ClientError> {
-        block_on(client.core.acquire(&self.lease.0, &self.place))?;
-        Ok(Lock(self))
+        block_on(client.core.acquire(&self.0.lease.0, &self.0.place))?;
+        Ok(self.0)
     }
 
     /// Like [`Contender::acquire`], but leaves the queue and returns `None` after `wait`. The whole
@@ -115,38 +99,52 @@ impl Contender {
         client: &mut Client,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        let is_first = block_on(client.core.try_acquire(&self.lease.0, &self.place, wait))?;
-        Ok(is_first.then_some(Lock(self)))
+        let is_first = block_on(client.core.try_acquire(&self.0.lease.0, &self.0.place, wait))?;
+        Ok(is_first.then_some(self.0))
     }
 }
 
+/// Defines the methods that need no request, for the locks of both clients.
+macro_rules! local_methods {
+    () => {
+        /// The fencing number. Each later holder of the lock has a greater one. A resource must
+        /// refuse a request whose number is smaller than one that it has seen. The number is the
+        /// sequence number at which the key was created.
+        #[must_use]
+        pub const fn fence(&self) -> u64 {
+            self.place.created.0
+        }
+
+        /// The key that represents the holder.
+        #[must_use]
+        pub fn key(&self) -> &[u8] {
+            &self.place.key
+        }
+
+        /// The lease of the key. [`Lease::wait_lost`] returns when the lock may be lost. Other keys
+        /// with this lease are deleted when the lock is released.
+        pub const fn lease(&self) -> &Lease {
+            &self.lease
+        }
+
+        /// The compares that hold only while this holder has the lock. A transaction with them is
+        /// safe, however late it arrives. If a transaction with further compares fails,
+        /// [`Lock::verify`] shows whether the lock was the cause.
+        #[must_use]
+        pub fn guard(&self) -> Vec<Compare> {
+            self.place.guard()
+        }
+    };
+}
+#[cfg(feature = "tokio")]
+pub(crate) use local_methods;
+
 impl Lock {
-    /// The fencing number. Each later holder of the lock has a greater one. A resource must refuse
-    /// a request whose number is smaller than one that it has seen. The number is the sequence
-    /// number at which the key was created.
-    #[must_use]
-    pub const fn fence(&self) -> u64 {
-        self.0.place.fence()
+    pub(super) fn new((lease, place): (KeptLease<Blocking>, Place)) -> Self {
+        Self { lease: Lease(lease), place }
     }
 
-    /// The key that represents the holder.
-    #[must_use]
-    pub fn key(&self) -> &[u8] {
-        self.0.place.key()
-    }
-
-    /// The lease of the key. It reports when the lock may be lost. Other keys with this lease are
-    /// deleted when the lock is released.
-    pub const fn lease(&self) -> &Lease {
-        &self.0.lease
-    }
-
-    /// The compares that hold only while this holder has the lock. A transaction with them is safe,
-    /// however late it arrives.
-    #[must_use]
-    pub fn guard(&self) -> Vec<Compare> {
-        self.0.place.guard()
-    }
+    local_methods!();
 
     /// Asks the cluster whether this holder still has the lock.
     pub fn verify(&self, client: &mut Client) -> Result<bool, ClientError> {
@@ -155,7 +153,7 @@ impl Lock {
 
     /// Releases the lock. After an error the cluster releases it when the lease expires.
     pub fn unlock(self) -> Result<(), ClientError> {
-        self.0.lease.revoke()
+        self.lease.revoke()
     }
 
     /// Returns whether this holder has the lock. If so, its key gets `value`, if there is one.
@@ -164,12 +162,8 @@ impl Lock {
         client: &mut Client,
         value: Option<&[u8]>,
     ) -> Result<bool, ClientError> {
-        client.core.accept_handle(self.0.lease.0.home())?;
-        let result = block_on(client.core.commit(&self.0.place.guarded(value)))?;
-        Ok(self.0.place.is_held(&result))
-    }
-
-    pub(super) fn lost(&self) -> ClientError {
-        self.0.place.lost()
+        client.core.accept_handle(self.lease.0.home())?;
+        let result = block_on(client.core.commit(&self.place.guarded(value)))?;
+        Ok(self.place.is_held(&result))
     }
 }

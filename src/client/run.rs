@@ -27,10 +27,11 @@
 //! 128 keys, and write 128. A scan counts as its keys plus one.
 
 use crate::blocking::block_on;
-use crate::core::run::{Attempt, Next, Retries};
+use crate::core::run::{Attempt, Next, PAUSES};
 use crate::{Client, ClientError, LeaseId};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The reads and writes of a [closure](self).
 #[derive(Debug)]
@@ -54,7 +55,7 @@ impl Client {
         &mut self,
         mut work: impl FnMut(&mut Transaction<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let mut retries = Retries::new(&self.core);
+        let (mut pauses, deadline) = (PAUSES, self.core.deadline());
         loop {
             let mut tx = Transaction { client: self, attempt: Attempt::default() };
             let result = work(&mut tx);
@@ -70,7 +71,9 @@ impl Client {
                 }
                 Next::Repeat => {}
             }
-            block_on(retries.pause(&mut self.core))?;
+            if !block_on(self.core.back_off(&mut pauses, Duration::ZERO, deadline)) {
+                return Err(ClientError::Conflict.into());
+            }
         }
     }
 }

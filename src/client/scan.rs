@@ -1,10 +1,10 @@
 //! All keys of a range or prefix at one moment, fetched page by page.
 
 use crate::blocking::block_on;
-use crate::core::scan::{Page, Pager};
+use crate::core::scan::Pager;
 use crate::{Client, ClientError, Regions, Staleness};
 use beachdb_base::{RegionId, SequenceNumber};
-use beachdb_proto::{ScanEntry, ScanRequest};
+use beachdb_proto::ScanEntry;
 
 /// What to scan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -60,14 +60,6 @@ pub struct Scan<'c> {
 pub(super) enum Source<'c> {
     Client(&'c mut Client),
     Regions(&'c mut Regions),
-}
-
-pub(super) fn read_page(
-    client: &mut Client,
-    request: &ScanRequest<'_>,
-    is_stale: bool,
-) -> Result<Page, ClientError> {
-    block_on(client.core.read_page(request, is_stale))
 }
 
 impl<'c> Scan<'c> {

@@ -125,7 +125,7 @@ impl Table {
         client: &'a mut dyn Reader,
         range: &RowRange,
     ) -> Result<Rows<'a>, TableError> {
-        Ok(Rows::new(self, client.scan(range.options(self)?)))
+        Ok(Rows { table: self, entries: client.scan(range.options(self)?) })
     }
 
     /// Stores a row, in place of any row with this key.

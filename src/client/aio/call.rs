@@ -3,7 +3,6 @@
 //! A program may keep a future without polling it. If the work ran inside that future, it would
 //! keep its place in the session, and so stop the writes of all other clones.
 
-use super::cleanups::{Cleanup, Cleanups};
 use super::driver::Tasks;
 use super::runtime::Task;
 use crate::core::Driver;
@@ -15,7 +14,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 /// The result of a task.
 pub(super) struct Call<T> {
@@ -24,9 +23,9 @@ pub(super) struct Call<T> {
     overdue: Mutex<Task>,
     /// The effect to report if the task ends without a result.
     lost: Effect,
-    cleanups: Arc<Cleanups>,
+    cleanups: watch::Sender<()>,
     /// The task shares it, so a dropped call counts as a cleanup until its work has ended.
-    cleanup: Arc<OnceLock<Cleanup>>,
+    cleanup: Arc<OnceLock<watch::Receiver<()>>>,
 }
 
 impl<T: Send + 'static> Call<T> {
@@ -77,7 +76,7 @@ impl<T: Send + 'static> Call<T> {
         // The task itself may use one grace period, and its error is more precise.
         let end = with_grace(with_grace(after(driver.now(), time)));
         let overdue = Mutex::new(driver.runtime.timer(end));
-        let cleanups = Arc::clone(&driver.cleanups);
+        let cleanups = driver.cleanups.clone();
         Self { result, overdue, lost, cleanups, cleanup: Arc::default() }
     }
 }
@@ -91,7 +90,7 @@ impl<T> fmt::Debug for Call<T> {
 impl<T> Drop for Call<T> {
     fn drop(&mut self) {
         if !self.result.is_terminated() {
-            self.cleanup.get_or_init(|| self.cleanups.begin());
+            self.cleanup.get_or_init(|| self.cleanups.subscribe());
         }
     }
 }

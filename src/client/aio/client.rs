@@ -43,11 +43,8 @@ pub fn client_on(
 ) -> Result<Client, ClientError> {
     let calls = Channel::new(Route::new(options.prepare()?));
     let timeout = options.timeout;
-    let origin = Caller::new(
-        Tasks { runtime, cleanups: Arc::default(), channel: None },
-        options,
-        Vec::new(),
-    );
+    let driver = Tasks { runtime, cleanups: Default::default(), channel: None };
+    let origin = Caller::new(driver, options, Vec::new());
     let (waits, sessions) = Default::default();
     let shared = Arc::new(Shared { origin, calls, waits, sessions });
     Ok(Client { shared, timeout, has_session: true })
@@ -89,7 +86,7 @@ impl Client {
     /// timeout. Await it before your runtime ends, or the next holder of a lock waits for the TTL.
     pub async fn wait_for_cleanup(&self) {
         let Tasks { runtime, cleanups, .. } = self.driver();
-        runtime.until(after(runtime.now(), self.timeout), cleanups.ended()).await;
+        runtime.until(after(runtime.now(), self.timeout), cleanups.closed()).await;
     }
 }
 

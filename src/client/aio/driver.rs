@@ -15,7 +15,6 @@
 //! - There is at most one search for a node. It has a task and a deadline of its own, so a call
 //!   that is short or canceled cannot keep the client from connecting.
 
-use super::cleanups::Cleanups;
 use super::pump::{Pump, Stream};
 use super::runtime::Runtime;
 use super::wire::SharedWire;
@@ -30,12 +29,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::SetOnce;
+use tokio::sync::{SetOnce, watch};
 
 #[derive(Clone, Debug)]
 pub(super) struct Tasks {
     pub runtime: Arc<dyn Runtime>,
-    pub cleanups: Arc<Cleanups>,
+    /// The work that a drop leaves in the background holds a receiver. Nothing is ever sent.
+    pub cleanups: watch::Sender<()>,
     /// `None` if the caller has a connection of its own.
     pub channel: Option<Arc<Channel>>,
 }
@@ -97,7 +97,7 @@ impl Driver for Tasks {
     }
 
     fn clean_up(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let cleanup = self.cleanups.begin();
+        let cleanup = self.cleanups.subscribe();
         self.runtime.spawn(Box::pin(async move {
             task.await;
             drop(cleanup);

@@ -5,7 +5,6 @@ use super::call::Call;
 use super::driver::Tasks;
 use crate::core::lease::KeptLease;
 use crate::{Bytes, ClientError, LeaseId, LeaseInfo, LeaseState, SequenceNumber};
-use std::fmt;
 use std::time::Duration;
 
 /// A lease that a background task renews every third of its TTL. Dropping the handle revokes the
@@ -13,6 +12,7 @@ use std::time::Duration;
 ///
 /// The handle reports [`LeaseState::InDoubt`] before the lease can have expired, even if the
 /// network hangs. It learns of a revocation by another client only at the next renewal.
+#[derive(Debug)]
 #[must_use = "dropping a lease revokes it"]
 pub struct Lease(pub(super) KeptLease<Tasks>);
 
@@ -100,36 +100,7 @@ impl Client {
 }
 
 impl Lease {
-    /// The id, for [`Client::put_with_lease`].
-    #[must_use]
-    pub const fn id(&self) -> LeaseId {
-        self.0.id()
-    }
-
-    /// The TTL that the cluster has granted.
-    #[must_use]
-    pub const fn ttl(&self) -> Duration {
-        self.0.ttl()
-    }
-
-    /// What is known about the lease now. It sends no request.
-    #[must_use]
-    pub fn state(&self) -> LeaseState {
-        self.0.state()
-    }
-
-    /// The time for which the lease cannot expire, even without another renewal. It is zero unless
-    /// the lease is held.
-    #[must_use]
-    pub fn time_left(&self) -> Duration {
-        self.0.time_left()
-    }
-
-    /// Why the last renewal failed; `None` if it succeeded.
-    #[must_use]
-    pub fn renewal_error(&self) -> Option<ClientError> {
-        self.0.renewal_error()
-    }
+    crate::lease::handle::local_methods!();
 
     /// Waits until the lease is no longer held, and returns its state. Use it in `tokio::select!`
     /// to stop the work that depends on the lease. From the first call on, the lease of a lock also
@@ -148,17 +119,5 @@ impl Lease {
     pub async fn revoke(self) -> Result<(), ClientError> {
         let (driver, timeout) = (self.0.driver().clone(), self.0.timeout);
         Call::detached(&driver, timeout, async move { self.0.revoke().await }).await
-    }
-
-    /// Stops the renewals without a revocation. The lease expires, unless a client continues it
-    /// with [`Client::keep_lease`].
-    pub fn detach(self) -> LeaseId {
-        self.0.detach()
-    }
-}
-
-impl fmt::Debug for Lease {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }

@@ -131,32 +131,7 @@ impl Client {
 }
 
 impl Lock {
-    /// The fencing number. Each later holder of the lock has a greater one. A resource must refuse
-    /// a request whose number is smaller than one that it has seen.
-    #[must_use]
-    pub const fn fence(&self) -> u64 {
-        self.place.fence()
-    }
-
-    /// The key that represents the holder.
-    #[must_use]
-    pub fn key(&self) -> &[u8] {
-        self.place.key()
-    }
-
-    /// The lease of the key. [`Lease::wait_lost`] returns when the lock may be lost. Other keys
-    /// with this lease are deleted when the lock is released.
-    pub const fn lease(&self) -> &Lease {
-        &self.lease
-    }
-
-    /// The compares that hold only while this holder has the lock. A transaction with them is safe,
-    /// however late it arrives. If a transaction with further compares fails, [`Lock::verify`]
-    /// shows whether the lock was the cause.
-    #[must_use]
-    pub fn guard(&self) -> Vec<Compare> {
-        self.place.guard()
-    }
+    crate::lock::local_methods!();
 
     /// Asks the cluster whether this holder still has the lock.
     pub async fn verify(&self) -> Result<bool, ClientError> {

@@ -4,11 +4,12 @@ use super::Client;
 use super::driver::Tasks;
 use crate::core::Caller;
 use crate::core::keys::Write;
-use crate::core::run::{Attempt, Next, Retries};
+use crate::core::run::{Attempt, Next, PAUSES};
 use crate::{ClientError, LeaseId, locked};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// The reads and writes of a [closure](crate::run). It must not outlive the closure.
 ///
@@ -55,7 +56,7 @@ impl Client {
         mut work: impl FnMut(Transaction) -> F,
     ) -> Result<T, E> {
         let mut caller = self.caller();
-        let mut retries = Retries::new(&caller);
+        let (mut pauses, deadline) = (PAUSES, caller.deadline());
         loop {
             let (attempt, ended) = (Attempt::default(), Arc::default());
             let tx = Transaction { caller: self.caller(), attempt, ended: Arc::clone(&ended) };
@@ -76,7 +77,9 @@ impl Client {
                 }
                 Next::Repeat => {}
             }
-            retries.pause(&mut caller).await?;
+            if !caller.back_off(&mut pauses, Duration::ZERO, deadline).await {
+                return Err(ClientError::Conflict.into());
+            }
         }
     }
 }

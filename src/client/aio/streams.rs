@@ -56,7 +56,7 @@ impl Client {
         self.read(async move {
             let mut pager = Pager::new(options);
             let staleness = if pager.needs_page() { pager.fetch(&mut caller).await } else { None };
-            pager.take_failure().map_or(Ok(()), Err)?;
+            pager.failure.take().map_or(Ok(()), Err)?;
             // Only this node keeps the read snapshot, so other tasks must not move the scan.
             if !planted!(ScanFollowsRedirect) {
                 caller.driver = caller.driver.alone();
@@ -79,7 +79,7 @@ impl Client {
         let mut caller = self.waiting_caller();
         self.read(async move {
             let mut watcher = Watcher::start(&mut caller, options).await;
-            watcher.take_start_failure().map_or(Ok(()), Err)?;
+            watcher.start_failure.take().map_or(Ok(()), Err)?;
             Ok(Watch { next_seq: watcher.next_seq(), steps: Steps::new(watcher, caller) })
         })
         .await
@@ -116,7 +116,7 @@ impl Client {
         let (mut caller, name) = (self.waiting_caller(), name.as_ref().to_vec());
         self.read(async move {
             let mut leaders = LeaderWatcher::start(&mut caller, &name).await;
-            leaders.take_start_failure().map_or(Ok(()), Err)?;
+            leaders.start_failure.take().map_or(Ok(()), Err)?;
             Ok(Observer(Steps::new(leaders, caller)))
         })
         .await

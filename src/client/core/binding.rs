@@ -2,7 +2,7 @@
 
 use super::Wire;
 use super::attempt::WireError;
-use super::connection::Connection;
+use super::connection::{Connection, refusal};
 use super::home::Home;
 use beachdb_base::region::RegionMap;
 use beachdb_base::{Nanos, RegionId};
@@ -65,9 +65,7 @@ impl Binding {
             // Each request with a key gets this error, too, and reports it.
             Response::Error(error) if error.code == ErrorCode::Unauthenticated => {}
             Response::Error(error) => return Err(WireError::Io(error.to_string())),
-            other => {
-                return Err(WireError::Protocol(format!("unexpected reply to REGIONS: {other:?}")));
-            }
+            other => return Err(refusal("REGIONS", other)),
         }
         Ok(())
     }

@@ -48,7 +48,10 @@ impl<W: Wire> Connection<W> {
             cluster: &options.cluster,
             redirect,
         };
-        let mut hello = greet(&mut wire, request, deadline).await?;
+        let mut hello = match ask(&mut wire, &Request::Hello(request), deadline).await? {
+            Response::Hello(reply) => reply,
+            other => return Err(refusal("HELLO", other)),
+        };
 
         let region = hello.region().unwrap_or(RegionId::FIRST);
         let identity = ClusterIdentity::take_from(&mut hello);
@@ -88,7 +91,7 @@ impl<W: Wire> Connection<W> {
         match self.ask(&Request::Members, deadline).await? {
             Response::Members(json) => Ok(serde_json::from_str(&json).ok()),
             Response::Error(_) => Ok(None),
-            other => Err(WireError::Protocol(format!("unexpected reply to MEMBERS: {other:?}"))),
+            other => Err(refusal("MEMBERS", other)),
         }
     }
 
@@ -105,9 +108,16 @@ impl<W: Wire> Connection<W> {
         let token = Secret(login.token.reveal().as_bytes());
         match self.ask(&Request::Auth(AuthRequest { user: &login.user, token }), deadline).await? {
             Response::LoggedIn => Ok(()),
-            Response::Error(reply) => Err(WireError::Closed(reply, 0)),
-            other => Err(WireError::Protocol(format!("unexpected reply to AUTH: {other:?}"))),
+            other => Err(refusal("AUTH", other)),
         }
+    }
+}
+
+/// Why a reply to `request` is not its answer.
+pub(super) fn refusal(request: &str, reply: Response) -> WireError {
+    match reply {
+        Response::Error(reply) => WireError::Closed(reply, 0),
+        other => WireError::Protocol(format!("unexpected reply to {request}: {other:?}")),
     }
 }
 
@@ -117,18 +127,6 @@ async fn ask(
     deadline: Nanos,
 ) -> Result<Response, WireError> {
     wire.exchange(request, 0, Limits::at(deadline)).await.map_err(|failure| failure.cause)
-}
-
-async fn greet(
-    wire: &mut impl Wire,
-    hello: HelloRequest<'_>,
-    deadline: Nanos,
-) -> Result<HelloReply, WireError> {
-    match ask(wire, &Request::Hello(hello), deadline).await? {
-        Response::Hello(reply) => Ok(reply),
-        Response::Error(reply) => Err(WireError::Closed(reply, 0)),
-        other => Err(WireError::Protocol(format!("unexpected reply to HELLO: {other:?}"))),
-    }
 }
 
 #[cfg(test)]

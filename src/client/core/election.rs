@@ -22,7 +22,7 @@ pub(crate) struct LeaderWatcher {
     found: VecDeque<Option<Entry>>,
     is_over: bool,
     /// The error from the first read of the queue. It is kept until the caller receives it.
-    start_failure: Option<ClientError>,
+    pub start_failure: Option<ClientError>,
 }
 
 impl<D: Driver> Caller<D> {
@@ -33,7 +33,7 @@ impl<D: Driver> Caller<D> {
 }
 
 impl LeaderWatcher {
-    /// Reads the present leader. Otherwise the result has a [failure](Self::take_start_failure).
+    /// Reads the present leader. Otherwise the result has a [failure](Self::start_failure).
     pub async fn start(caller: &mut Caller<impl Driver>, name: &[u8]) -> Self {
         let prefix = queue::prefix(name);
         let mut leaders = Self {
@@ -47,10 +47,6 @@ impl LeaderWatcher {
         };
         leaders.start_failure = leaders.read(caller).await.err();
         leaders
-    }
-
-    pub const fn take_start_failure(&mut self) -> Option<ClientError> {
-        self.start_failure.take()
     }
 
     /// Waits a few seconds for changes, and returns the leaders since the last call.
@@ -93,7 +89,7 @@ impl LeaderWatcher {
     }
 
     async fn advance(&mut self, caller: &mut Caller<impl Driver>) -> Result<(), ClientError> {
-        if let Some(error) = self.take_start_failure() {
+        if let Some(error) = self.start_failure.take() {
             return Err(error);
         }
         let Some(mut queue) = self.queue.take() else { return self.read(caller).await };

@@ -42,10 +42,10 @@ pub(super) struct Slot(u64);
 /// The state that the renewals share with the handles of their leases.
 #[derive(Debug)]
 pub(crate) struct Keeper<D: Driver> {
-    driver: D,
+    pub(super) driver: D,
     /// The cluster that has granted the leases.
     uid: ClusterUid,
-    home: Home,
+    pub(super) home: Home,
     kept: Mutex<Leases>,
     /// Wakes the handles: lifetimes have changed.
     has_changed: Signal,
@@ -135,17 +135,8 @@ impl<D: Driver> Keeper<D> {
         self.uid == caller.cluster_uid() && self.kept().ending.is_none()
     }
 
-    pub(super) const fn driver(&self) -> &D {
-        &self.driver
-    }
-
     fn kept(&self) -> MutexGuard<'_, Leases> {
         locked(&self.kept)
-    }
-
-    /// The cluster of all its leases.
-    pub(super) const fn home(&self) -> &Home {
-        &self.home
     }
 
     /// Renews a lease from now on. If the renewals must start, they connect like `caller`.

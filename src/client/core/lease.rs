@@ -130,8 +130,8 @@ impl<D: Driver> Caller<D> {
 pub(crate) struct KeptLease<D: Driver> {
     keeper: Arc<Keeper<D>>,
     slot: Slot,
-    id: LeaseId,
-    ttl: Duration,
+    pub id: LeaseId,
+    pub ttl: Duration,
     /// The timeout of this lease's client. Clients with different timeouts share a keeper.
     pub timeout: Duration,
     /// The first wait starts this watch.
@@ -156,21 +156,13 @@ impl<D: Driver> KeptLease<D> {
         *locked(&self.unwatched) = Some(Box::new((caller.sibling(), place.clone())));
     }
 
-    pub const fn id(&self) -> LeaseId {
-        self.id
-    }
-
-    pub const fn ttl(&self) -> Duration {
-        self.ttl
-    }
-
     pub fn driver(&self) -> &D {
-        self.keeper.driver()
+        &self.keeper.driver
     }
 
     /// The cluster of this lease.
     pub fn home(&self) -> &Home {
-        self.keeper.home()
+        &self.keeper.home
     }
 
     pub fn state(&self) -> LeaseState {
@@ -198,7 +190,7 @@ impl<D: Driver> KeptLease<D> {
             let (keeper, slot) = (Arc::clone(&self.keeper), self.slot);
             let watch = async move {
                 let is_over =
-                    || keeper.lifetime(slot).state(keeper.driver().now()) == LeaseState::Ended;
+                    || keeper.lifetime(slot).state(keeper.driver.now()) == LeaseState::Ended;
                 caller.watch_place(&place, is_over).await;
                 keeper.lose(slot);
             };
@@ -273,7 +265,7 @@ impl<D: Driver> Drop for KeptLease<D> {
 impl<D: Driver> fmt::Debug for KeptLease<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id, ttl, .. } = self;
-        let mut fields = f.debug_struct("Lease");
+        let mut fields = f.debug_struct("KeptLease");
         fields.field("id", id).field("ttl", ttl).field("state", &self.state()).finish()
     }
 }

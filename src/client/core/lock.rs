@@ -42,8 +42,8 @@ impl<D: Driver> Caller<D> {
         loop {
             // Create a key that disappears with this process. The condition makes a retry safe.
             let lease = caller.lease(ttl).await?;
-            let key = queue::key(&prefix, lease.id());
-            let txn = TxnBuilder::new(()).if_absent(&key).put_with_lease(&key, value, lease.id());
+            let key = queue::key(&prefix, lease.id);
+            let txn = TxnBuilder::new(()).if_absent(&key).put_with_lease(&key, value, lease.id);
             let txn = txn.or_else().get(&key).build();
             let result = match caller.commit_repeatedly(&txn).await {
                 Ok(result) => result,
@@ -58,14 +58,14 @@ impl<D: Driver> Caller<D> {
                 [OpResult::Put] => result.seq,
                 [OpResult::Read { entries, .. }] => match &entries[..] {
                     // A try whose reply was lost has created the key.
-                    [own] if own.lease == lease.id() => own.created,
+                    [own] if own.lease == lease.id => own.created,
                     // The key is another client's data. The next lease has another id.
                     _ => continue,
                 },
                 _ => return Err(caller.unexpected(Opcode::Txn, &Response::Txn(result))),
             };
             let version = (contest == Contest::Election).then(|| Arc::new(AtomicU64::new(1)));
-            let place = Place { prefix, key, created, lease: lease.id(), version };
+            let place = Place { prefix, key, created, lease: lease.id, version };
             lease.depend_on(&caller, &place);
             return Ok((lease, place));
         }

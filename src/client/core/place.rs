@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(super) prefix: Vec<u8>,
-    pub(super) key: Vec<u8>,
-    pub(super) created: SequenceNumber,
+    pub key: Vec<u8>,
+    pub created: SequenceNumber,
     pub(super) lease: LeaseId,
     /// For the candidate of an election, which may change the key's value: the last version at
     /// which the key is known to have had its place.
@@ -20,14 +20,6 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    pub fn key(&self) -> &[u8] {
-        &self.key
-    }
-
-    pub const fn fence(&self) -> u64 {
-        self.created.0
-    }
-
     /// The compares that hold while the key has its place in the queue.
     pub fn guard(&self) -> Vec<Compare> {
         // A key leaves the queue if it is deleted, or if a put detaches it from its lease.

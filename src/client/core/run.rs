@@ -12,13 +12,14 @@ use crate::{ClientError, Effect, ErrorCode, ScanOptions, TxnResult};
 use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
-use beachdb_base::{ClusterUid, LeaseId, Nanos, SequenceNumber, planted};
+use beachdb_base::{ClusterUid, LeaseId, SequenceNumber, planted};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A conflict ends with the other client's commit, so the first pause is about as short.
-const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
+pub(crate) const PAUSES: Backoff =
+    Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
 
 /// What one execution of the closure has done.
 #[derive(Debug, Default)]
@@ -62,29 +63,6 @@ impl Commit {
         let is_refused =
             error.code() == Some(ErrorCode::WrongCluster) && error.effect() == Effect::NotApplied;
         if is_refused && self.cluster.is_some() { Ok(false) } else { Err(error) }
-    }
-}
-
-/// The pauses of one call of `run`.
-#[derive(Debug)]
-pub(crate) struct Retries {
-    pauses: Backoff,
-    deadline: Nanos,
-}
-
-impl Retries {
-    pub fn new(caller: &Caller<impl Driver>) -> Self {
-        Self { pauses: PAUSES, deadline: caller.deadline() }
-    }
-
-    /// Waits before the closure is repeated. It fails if no time is left.
-    pub async fn pause(&mut self, caller: &mut Caller<impl Driver>) -> Result<(), ClientError> {
-        let pause = Duration::from_nanos(self.pauses.next_jittered_ns(caller.driver.random()));
-        if pause >= caller.left(self.deadline) {
-            return Err(ClientError::Conflict);
-        }
-        caller.pause(pause).await;
-        Ok(())
     }
 }
 

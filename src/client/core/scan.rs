@@ -23,7 +23,7 @@ pub(crate) struct Pager {
     /// The key that was returned last.
     last: Option<Bytes>,
     /// The error from the last fetch. It is kept until [`Pager::pop`] returns it.
-    failure: Option<ClientError>,
+    pub failure: Option<ClientError>,
 }
 
 impl Pager {
@@ -110,14 +110,9 @@ impl Pager {
         self.accept(outcome)
     }
 
-    /// Takes the error of the last fetch.
-    pub const fn take_failure(&mut self) -> Option<ClientError> {
-        self.failure.take()
-    }
-
     /// The next entry of the current page, or the error that has ended the scan.
     pub fn pop(&mut self) -> Option<Result<ScanEntry, ClientError>> {
-        if let Some(error) = self.take_failure() {
+        if let Some(error) = self.failure.take() {
             return Some(Err(error));
         }
         if self.left == 0 {
@@ -134,35 +129,19 @@ impl Pager {
 }
 
 impl<D: Driver> Caller<D> {
-    pub async fn scan_page(&mut self, request: &ScanRequest<'_>) -> Result<ScanReply, ClientError> {
-        match self.call(&Request::Scan(*request)).await? {
-            Response::Scan(reply) => Ok(reply),
-            other => Err(self.unexpected(Opcode::Scan, &other)),
-        }
-    }
-
-    pub async fn scan_page_stale(
-        &mut self,
-        request: &ScanRequest<'_>,
-    ) -> Result<(ScanReply, Staleness), ClientError> {
-        match self.call(&Request::StaleScan(*request)).await? {
-            Response::Stale { staleness, answer } => match *answer {
-                Response::Scan(reply) => Ok((reply, staleness)),
-                other => Err(self.unexpected(Opcode::Scan, &other)),
-            },
-            other => Err(self.unexpected(Opcode::Scan, &other)),
-        }
-    }
-
     pub async fn read_page(
         &mut self,
         request: &ScanRequest<'_>,
         is_stale: bool,
     ) -> Result<Page, ClientError> {
-        if is_stale {
-            let (reply, staleness) = self.scan_page_stale(request).await?;
-            return Ok((reply, Some(staleness)));
+        let request = if is_stale { Request::StaleScan(*request) } else { Request::Scan(*request) };
+        let (answer, staleness) = match self.call(&request).await? {
+            Response::Stale { staleness, answer } => (*answer, Some(staleness)),
+            answer => (answer, None),
+        };
+        match answer {
+            Response::Scan(reply) if staleness.is_some() == is_stale => Ok((reply, staleness)),
+            other => Err(self.unexpected(Opcode::Scan, &other)),
         }
-        Ok((self.scan_page(request).await?, None))
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Watcher {
     pause: Duration,
     is_over: bool,
     /// The error from fetching the starting position. It is kept until the first read returns it.
-    start_failure: Option<ClientError>,
+    pub start_failure: Option<ClientError>,
 }
 
 impl Watcher {
@@ -56,7 +56,7 @@ impl Watcher {
         }
     }
 
-    /// A watch that has its starting position, or a [failure](Self::take_start_failure).
+    /// A watch that has its starting position, or a [failure](Self::start_failure).
     pub async fn start(caller: &mut Caller<impl Driver>, options: WatchOptions) -> Self {
         let mut watcher = Self::new(options);
         if watcher.options.from == SequenceNumber::ZERO && !planted!(WatchStartsLate) {
@@ -65,10 +65,6 @@ impl Watcher {
             watcher.is_calm = false;
         }
         watcher
-    }
-
-    pub const fn take_start_failure(&mut self) -> Option<ClientError> {
-        self.start_failure.take()
     }
 
     /// Returns the changes that have arrived, or lets the node wait at most `time` for one.
@@ -89,7 +85,7 @@ impl Watcher {
         caller: &mut Caller<impl Driver>,
         time: Duration,
     ) -> Result<(), ClientError> {
-        if let Some(error) = self.take_start_failure() {
+        if let Some(error) = self.start_failure.take() {
             return Err(error);
         }
         let time = if self.received.is_empty() { time } else { time.min(CATCH_UP) };

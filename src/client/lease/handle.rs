@@ -4,7 +4,6 @@ use crate::blocking::{Blocking, block_on};
 use crate::core::lease::KeptLease;
 use crate::{Client, ClientError, LeaseState};
 use beachdb_base::LeaseId;
-use std::fmt;
 use std::time::Duration;
 
 /// A lease that a background thread renews after a third of its TTL, on any node that replies.
@@ -13,6 +12,7 @@ use std::time::Duration;
 ///
 /// The handle reports [`LeaseState::InDoubt`] before the lease can have expired, even if the
 /// network hangs. It learns of a revocation by another client only at the next renewal.
+#[derive(Debug)]
 #[must_use = "dropping a lease revokes it"]
 pub struct Lease(pub(crate) KeptLease<Blocking>);
 
@@ -31,43 +31,58 @@ impl Client {
     }
 }
 
+/// Defines the methods that need no request, for the leases of both clients.
+macro_rules! local_methods {
+    () => {
+        /// The id, for [`Client::put_with_lease`].
+        #[must_use]
+        pub const fn id(&self) -> LeaseId {
+            self.0.id
+        }
+
+        /// The TTL that the cluster has granted.
+        #[must_use]
+        pub const fn ttl(&self) -> Duration {
+            self.0.ttl
+        }
+
+        /// What is known about the lease now. It sends no request.
+        #[must_use]
+        pub fn state(&self) -> LeaseState {
+            self.0.state()
+        }
+
+        /// The time for which the lease cannot expire, even without another renewal. It is zero
+        /// unless the lease is held.
+        #[must_use]
+        pub fn time_left(&self) -> Duration {
+            self.0.time_left()
+        }
+
+        /// Why the last renewal failed; `None` if it succeeded. It is `WRONG_CLUSTER` if an
+        /// unrelated cluster has replaced the one that granted the lease.
+        #[must_use]
+        pub fn renewal_error(&self) -> Option<ClientError> {
+            self.0.renewal_error()
+        }
+
+        /// Stops the renewals without a revocation. The lease expires, unless a client continues it
+        /// with [`Client::keep_lease`].
+        pub fn detach(self) -> LeaseId {
+            self.0.detach()
+        }
+    };
+}
+#[cfg(feature = "tokio")]
+pub(crate) use local_methods;
+
 impl Lease {
-    /// The id, for [`Client::put_with_lease`].
-    #[must_use]
-    pub const fn id(&self) -> LeaseId {
-        self.0.id()
-    }
-
-    /// The TTL that the cluster has granted.
-    #[must_use]
-    pub const fn ttl(&self) -> Duration {
-        self.0.ttl()
-    }
-
-    /// What is known about the lease now. It sends no request.
-    #[must_use]
-    pub fn state(&self) -> LeaseState {
-        self.0.state()
-    }
+    local_methods!();
 
     /// Whether the lease cannot have expired.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.state() == LeaseState::Held
-    }
-
-    /// The time for which the lease cannot expire, even without another renewal. It is zero unless
-    /// the lease is held.
-    #[must_use]
-    pub fn time_left(&self) -> Duration {
-        self.0.time_left()
-    }
-
-    /// Why the last renewal failed; `None` if it succeeded. It is `WRONG_CLUSTER` if an
-    /// unrelated cluster has replaced the one that granted the lease.
-    #[must_use]
-    pub fn renewal_error(&self) -> Option<ClientError> {
-        self.0.renewal_error()
     }
 
     /// Waits at most `time` until the lease is no longer held, and returns its state.
@@ -87,22 +102,10 @@ impl Lease {
     pub fn revoke(self) -> Result<(), ClientError> {
         block_on(self.0.revoke())
     }
-
-    /// Stops the renewals without a revocation. The lease expires, unless a client continues it
-    /// with [`Client::keep_lease`].
-    pub fn detach(self) -> LeaseId {
-        self.0.detach()
-    }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
         self.0.give_up();
-    }
-}
-
-impl fmt::Debug for Lease {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }

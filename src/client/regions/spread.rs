@@ -2,8 +2,8 @@
 //! bulk writes.
 
 use super::{Regions, cross_region, no_region};
+use crate::blocking::block_on;
 use crate::core::scan::Page;
-use crate::scan::read_page;
 use crate::{ClientError, Written};
 use beachdb_base::batch::{BatchError, BatchRef, Op, WriteBatch};
 use beachdb_base::region::{KeyRange, Region, RegionMap};
@@ -44,7 +44,7 @@ impl Regions {
                 let request = ScanRequest { snapshot, ..*request };
                 let page = match regions.map.get(region).filter(|_| regions.is_fixed).cloned() {
                     Some(cluster) => regions.page_of_cluster(&cluster, &left, request, is_stale)?,
-                    None => read_page(regions.client(region)?, &request, is_stale)?,
+                    None => block_on(regions.client(region)?.core.read_page(&request, is_stale))?,
                 };
                 if is_next_region {
                     snapshots.push((region, page.0.snapshot));
@@ -72,11 +72,8 @@ impl Regions {
         }
         let part = left.overlap(&cluster.range).unwrap_or_else(|| left.clone());
         let range = ScanRange::Range { start: &part.start, end: &part.end };
-        let mut page = read_page(
-            self.client(cluster.id)?,
-            &ScanRequest { range, resume: b"", ..request },
-            is_stale,
-        )?;
+        let request = ScanRequest { range, resume: b"", ..request };
+        let mut page = block_on(self.client(cluster.id)?.core.read_page(&request, is_stale))?;
         if page.0.resume.is_none() && part != *left {
             page.0.resume = Some(if request.reverse { part.start } else { part.end });
         }

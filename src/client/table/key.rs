@@ -43,14 +43,10 @@ impl FromStr for PartType {
     type Err = TableError;
 
     fn from_str(text: &str) -> Result<Self, TableError> {
-        let known = [Self::Text, Self::Int, Self::Bytes];
-        known.into_iter().find(|known| known.to_string().eq_ignore_ascii_case(text)).ok_or_else(
-            || {
-                TableError::Invalid(format!(
-                    "{text:?} is not a type of a key: use text, int, or bytes"
-                ))
-            },
-        )
+        let mut all = [Self::Text, Self::Int, Self::Bytes].into_iter();
+        all.find(|known| known.to_string().eq_ignore_ascii_case(text)).ok_or_else(|| {
+            TableError::Invalid(format!("{text:?} is not a type of a key: use text, int, or bytes"))
+        })
     }
 }
 

@@ -72,25 +72,17 @@ impl StoredRow {
 /// other error.
 #[derive(Debug)]
 pub struct Rows<'a> {
-    table: &'a Table,
-    entries: Scan<'a>,
-}
-
-impl<'a> Rows<'a> {
-    pub(super) const fn new(table: &'a Table, entries: Scan<'a>) -> Self {
-        Self { table, entries }
-    }
+    pub(super) table: &'a Table,
+    pub(super) entries: Scan<'a>,
 }
 
 impl Iterator for Rows<'_> {
     type Item = Result<StoredRow, TableError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let entry = self.entries.next()?.map_err(TableError::from);
-        Some(
-            entry.and_then(|entry| {
-                StoredRow::decode(self.table, &entry.key, &entry.value, entry.seq)
-            }),
-        )
+        Some(match self.entries.next()? {
+            Ok(entry) => StoredRow::decode(self.table, &entry.key, &entry.value, entry.seq),
+            Err(error) => Err(error.into()),
+        })
     }
 }
