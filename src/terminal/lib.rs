@@ -16,3 +16,6 @@ pub mod json;
 #[allow(clippy::disallowed_methods, reason = "it writes files for the user")]
 pub mod pages;
 pub mod text;
+
+/// The first line in the help of every program.
+pub const TAGLINE: &str = "A Raft-replicated key-value database that shows its work";

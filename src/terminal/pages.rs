@@ -14,6 +14,7 @@
 //! `beachd` does not include this, to stay small: `beachctl` writes the pages of both.
 //! `scripts/release/tree.sh` writes the pages of all programs.
 
+use crate::text::folded;
 use clap::builder::Resettable::Reset;
 use clap::{Command, Parser};
 use clap_complete::{generate, generate_to};
@@ -58,13 +59,10 @@ pub fn write_if_asked<C: Parser>(others: &[Command]) {
 }
 
 /// Writes the man pages and completions of `command` below `prefix`.
-///
-/// # Errors
-/// A directory or file that cannot be made.
-pub fn write(mut command: Command, prefix: &Path) -> io::Result<()> {
+fn write(mut command: Command, prefix: &Path) -> io::Result<()> {
     let name = command.get_name().to_owned();
     // Before the completions have it built: `help` has no page.
-    let mut for_man = command.clone().disable_help_subcommand(true);
+    let mut for_man = with_all_options(command.clone()).disable_help_subcommand(true);
     for_man.build();
     let man = prefix.join("share/man/man1");
     fs::create_dir_all(&man)?;
@@ -83,6 +81,11 @@ pub fn write(mut command: Command, prefix: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// clap_mangen would omit the description of each option that `-h` hides.
+fn with_all_options(command: Command) -> Command {
+    command.mut_args(|option| option.hide_short_help(false)).mut_subcommands(with_all_options)
 }
 
 /// The script with which `shell` completes `command`.
@@ -106,6 +109,7 @@ fn write_man(command: Command, directory: &Path) -> io::Result<()> {
     page.render(&mut text)?;
     if let Some(notes) = notes {
         text.extend_from_slice(b".SH NOTES\n.nf\n");
+        let notes: String = notes.lines().map(fit_to_page).collect();
         for line in notes.lines() {
             text.extend_from_slice(escaped(line).as_bytes());
             text.push(b'\n');
@@ -113,6 +117,12 @@ fn write_man(command: Command, directory: &Path) -> io::Result<()> {
         text.extend_from_slice(b".fi\n");
     }
     fs::write(directory.join(page.get_filename()), text)
+}
+
+/// Folds a line of the notes, which roff does not fill. The line keeps its indentation.
+fn fit_to_page(line: &str) -> String {
+    let (indent, words) = line.split_at(line.len() - line.trim_start().len());
+    format!("{indent}{}\n", folded(words, indent.len()))
 }
 
 /// A line as roff prints it: a backslash is one, a dash can be copied, and nothing is a request.
@@ -124,6 +134,14 @@ fn escaped(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn option_that_the_short_help_hides_is_described() {
+        let option = clap::Arg::new("rare").long("rare").help("Seldom").hide_short_help(true);
+        let mut page = Vec::new();
+        Man::new(with_all_options(Command::new("a").arg(option))).render(&mut page).unwrap();
+        assert!(String::from_utf8(page).unwrap().contains("Seldom"));
+    }
 
     #[test]
     fn a_line_of_notes_is_no_request_and_keeps_its_backslashes() {

@@ -11,14 +11,11 @@ pub fn print_to_stderr(line: Arguments<'_>) {
 /// A number of bytes with a unit: `90B`, `12.4MiB`.
 #[must_use]
 pub fn size(n: u64) -> String {
-    let mut units = ["B", "KiB", "MiB", "GiB", "TiB"].into_iter().peekable();
-    let mut value = n as f64;
-    let mut unit = units.next().unwrap_or("B");
-    while value >= 1024.0 && units.peek().is_some() {
-        value /= 1024.0;
-        unit = units.next().unwrap_or(unit);
+    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
+    match (n.max(1).ilog(1024) as usize).min(units.len() - 1) {
+        0 => format!("{n}B"),
+        power => format!("{:.1}{}", n as f64 / 1024_f64.powi(power as i32), units[power]),
     }
-    if unit == "B" { format!("{n}B") } else { format!("{value:.1}{unit}") }
 }
 
 /// A value as text, or `-` if there is none.

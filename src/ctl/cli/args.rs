@@ -1,7 +1,7 @@
 //! The command line. Each command has its summary, its help page, and its options in one place.
 
 use super::backslashes::Backslashes;
-use super::help::{self, CONDITIONS, JSON_WRITTEN, Page};
+use super::help::{self, JSON_LOADED, JSON_WRITTEN, Page};
 use super::options::{
     Conditions, Encoded, NodeAt, OpenRange, Sending, Wait, parse_address, parse_moment,
     parse_node_at, parse_past_moment,
@@ -21,29 +21,11 @@ use std::time::Duration;
 
 // The paragraphs that several help pages share.
 
-const EXACTLY_ONCE: &str = "\
-    With --exactly-once, a write is retried until the deadline, even if its reply is lost, but it \
-    is applied only once. This opens a session, which requires one additional commit. All \
-    commands entered at one prompt share a session.";
-
-const EXPLAIN: &str = "\
-    With --explain, stderr shows how long the request spent in each stage, such as the disk of \
-    the node or replication. With --json, stderr shows {\"node\",\"request\":{\"opcode\",\
-    \"total_ns\",\"stages_ns\",\"completed_by\",\"waited_for\",…}}.";
-
-const TEXT: &str = "\
-    A value in an argument is taken as typed. A key with a backslash needs --raw, or --escapes, \
-    which decodes \\xNN \\n \\r \\t \\\\ \\\".";
-
-const WORDS: &str = "\
-    In the file, keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes. With --raw, \
-    escapes are not decoded.";
-
 const SNAPSHOT: &str = "\
-    --snapshot reads the data as it was after the write with this sequence number, as far back as \
-    the history reaches. A number inside a batch selects the state before this batch. A time such \
-    as 2026-03-01T02:00Z or '10m ago' selects the last revision recorded at or before it. This \
-    revision is printed to stderr. With several regions, a time needs --region.";
+    --snapshot reads the data at any revision that the history still has. A number inside a batch \
+    selects the state before this batch. A time such as 2026-03-01T02:00Z or '10m ago' selects \
+    the last revision recorded at or before it, which is printed to stderr. With several regions, \
+    a time needs --region.";
 
 const LOCKED_COMMAND: &str = "\
     COMMAND runs in a process group of its own, with the variables BEACH_FENCE (the fencing \
@@ -70,25 +52,21 @@ const JSON_CHANGE: &str = "\
     Lines: {\"seq\",\"op\":\"put\",\"key\",\"value\",\"version\"?,\"created\"?,\"lease\"?}, \
     {\"seq\",\"op\":\"del\",\"key\"}, or {\"seq\",\"op\":\"delrange\",\"key\",\"end\"}";
 
-const JSON_ENTRY: &str = "\
-    \"key\" and \"value\" contain escapes. \"key_text\" and \"text\" are the same data without \
-    escapes, if it is UTF-8. \"key_base64\" and \"base64\" contain the bytes in base64.";
-
-/// Command-line client for BeachDB.
+/// The command-line client of BeachDB
 #[derive(Parser, Debug)]
-#[command(name = "beachctl", version = beachdb_version::TEXT, help_template = help::template::<Command>(), after_help = help::overview())]
+#[command(name = "beachctl", version = beachdb_version::TEXT, help_template = help::overview_template())]
+#[command(before_help = help::command_names(), before_long_help = help::command_list::<Command>())]
+#[command(after_help = help::SHORT_NOTES, after_long_help = help::notes())]
 pub struct Args {
-    /// Options of all commands.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
     #[command(subcommand)]
     pub command: Option<Command>,
 }
 
 /// Options of all commands.
 #[derive(ClapArgs, Debug, Clone)]
-#[command(next_help_heading = "Global options")]
+#[command(next_help_heading = "Global options", mut_args = help::hide_rare_option)]
 pub struct Global {
     /// Client addresses of the nodes, tried in order
     #[arg(
@@ -109,13 +87,10 @@ pub struct Global {
     /// Send requests without a key to this region [default: that of the endpoints]
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub region: Option<u64>,
-    /// The options that one line of the prompt may add, too.
     #[command(flatten)]
     pub flags: Flags,
-    /// For a server that uses TLS.
     #[command(flatten)]
     pub tls: TlsArgs,
-    /// For a cluster that requires authentication.
     #[command(flatten)]
     pub login: LoginArgs,
 }
@@ -126,17 +101,29 @@ pub struct Global {
 #[command(next_help_heading = "Global options")]
 pub struct Flags {
     /// Retry a write even if its reply is lost, but apply it only once
+    ///
+    /// This opens a session, which requires one additional commit. All commands entered at one
+    /// prompt share a session.
     #[arg(long, global = true)]
     pub exactly_once: bool,
     /// Print to stderr how long a read or write spent in each stage
+    ///
+    /// For a scan, it covers the last page. With --json, stderr shows {"node", "request":{"opcode",
+    /// "total_ns", "stages_ns", "completed_by", "waited_for", …}}.
     #[arg(long, global = true)]
     pub explain: bool,
     /// Print results as JSON
+    ///
+    /// In an entry, "key" and "value" contain escapes. "key_text" and "text" are the same data
+    /// without escapes, if it is UTF-8. "key_base64" and "base64" contain the bytes in base64.
+    ///
+    /// A failure is {"error":{"code", "effect", "message", "retry_after_ms"?, "reason"?}}. The
+    /// effect is none, not_applied, applied, or unknown. For BUSY, the reason is a word such as
+    /// queue.
     #[arg(long, global = true)]
     pub json: bool,
 }
 
-/// What to do.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     #[command(visible_alias = "set")]
@@ -155,28 +142,28 @@ pub enum Command {
     Load(Load),
     Export(Export),
     Import(Import),
-    /// Store, load, and print rows with typed keys and JSON columns
+    /// Store, load, and print rows with typed keys and columns
     #[command(subcommand)]
     Table(Table),
-    /// Grant, renew, and revoke leases, which delete their keys when they end
+    /// Grant, renew, and revoke leases, whose keys expire with them
     #[command(subcommand)]
     Lease(Lease),
     Lock(Lock),
     Elect(Elect),
     /// Show which node replies, and how fast
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .example("beachctl ping")
         .json(r#"{"endpoint","server","node","cluster","us"}"#))]
     Ping,
     /// Show the state of each node
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("Shows the node of each endpoint, and all other members of the cluster.")
         .example("beachctl --endpoints 10.0.0.1:7400,10.0.0.2:7400 status")
         .json(r#"{"nodes":[{"endpoint","node"?,"status"|"error"}]}"#)
         .exit_1("some of the nodes did not reply"))]
     Status,
     /// Show storage engine statistics of each node
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("Shows the storage engine of each endpoint's node: levels, compaction, \
                amplification, cache, filters, and stalls. With --json, it prints all figures.")
         .example("beachctl stats")
@@ -184,9 +171,8 @@ pub enum Command {
         .exit_1("some of the nodes did not reply"))]
     Stats,
     Clients(Clients),
-    /// Show slow requests and what delayed them
-    #[command(after_help = Page::default()
-        .note("Shows the slow requests of each endpoint's node.")
+    /// Show the slow requests of each node, and what delayed them
+    #[command(after_long_help = Page::default()
         .example("beachctl slowlog")
         .json(r#"{"nodes":[{"endpoint","node"?,"slow_log"|"error"}]}"#)
         .exit_1("some of the nodes did not reply"))]
@@ -197,13 +183,13 @@ pub enum Command {
     Doctor(Doctor),
     Top(Top),
     Monitor(Monitor),
-    /// Encode, decode, and explain protocol frames
+    /// Encode, decode, and explain frames, without a server
     #[command(subcommand)]
     Frame(Frame),
     /// Print a shell completion script
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("Needs no server. For zsh, save the script as _beachctl in a directory of $fpath.")
-        .example("beachctl completions bash > ~/.local/share/bash-completion/completions/beachctl")
+        .example("beachctl completions bash > /etc/bash_completion.d/beachctl")
         .example("beachctl completions fish > ~/.config/fish/completions/beachctl.fish")
         .json("The script, as without --json."))]
     Completions {
@@ -253,14 +239,13 @@ impl Command {
     }
 }
 
-/// Show the load of each user and connection, and refused clients
+/// Show the load of users and connections, and refused clients
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Shows three tables for each endpoint's node: its users, its heaviest connections, and \
            the refused clients by user and cause. The rates cover the last one to two seconds. \
            Only an admin may run this command.")
     .example("beachctl clients")
-    .example("beachctl clients --limit 1000")
     .json(r#"{"nodes":[{"endpoint","clients":{"users","connections","refused"}|"error"}]}"#)
     .exit_1("some of the nodes did not reply"))]
 pub struct Clients {
@@ -268,12 +253,10 @@ pub struct Clients {
     /// 1000
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub limit: usize,
-    /// What to do instead of listing.
     #[command(subcommand)]
     pub command: Option<ClientsCommand>,
 }
 
-/// The commands of `clients`.
 #[derive(Subcommand, Debug)]
 pub enum ClientsCommand {
     Kill(ClientsKill),
@@ -281,7 +264,7 @@ pub enum ClientsCommand {
 
 /// Close the connections from an address, or those of a user
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Closes the connections on each endpoint's node. Their writes in flight may still be \
            applied. A client can connect again at once: to keep a user out, first run beachctl \
            user token NAME, or delete a user who has a certificate.")
@@ -298,11 +281,10 @@ pub struct ClientsKill {
     pub of_user: Option<String>,
 }
 
-/// `trace`.
 #[derive(Subcommand, Debug)]
 pub enum Trace {
     /// Print the recent events of the node that replies, or write them to a file
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("The events include elections, stalls, and slow syncs.")
         .example("beachctl trace dump")
         .example("beachctl trace dump node.btrace")
@@ -313,7 +295,7 @@ pub enum Trace {
         file: Option<PathBuf>,
     },
     /// Print the events in files
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .example("beachctl trace show node.btrace")
         .json(r#"Lines: {"number","at_ns","event",…,"node","unix_ns"}"#))]
     Show {
@@ -327,9 +309,8 @@ pub enum Trace {
 /// Combine the events of several nodes into one timeline, ordered by the clocks of their
 /// machines
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .example("beachctl --endpoints 10.0.0.1:7400,10.0.0.2:7400 trace export --perfetto -o \
-              trace.json")
+#[command(after_long_help = Page::default()
+    .example("beachctl trace export --perfetto -o trace.json")
     .json("The output is always JSON.")
     .exit_1("some of the nodes did not reply (their events are missing)"))]
 pub struct TraceExport {
@@ -346,20 +327,13 @@ pub struct TraceExport {
 
 /// Store a value under a key
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("A write that succeeds is durable.")
-    .note("With --lease or --ttl, the key is deleted when its lease ends. A later put without \
-           these options makes the key permanent.")
-    .note(TEXT)
-    .note(CONDITIONS)
-    .note(EXACTLY_ONCE)
-    .note(EXPLAIN)
+#[command(after_long_help = Page::default()
+    .note("A write that succeeds is durable. Without --lease or --ttl, it makes the key permanent.")
     .example("beachctl put beach 'fine sand'")
     .example(r"beachctl put 'a\x00b' --escapes --file photo.jpg")
     .example(r"beachctl put path 'C:\temp'")
     .example("beachctl put beach wet --if-exists")
     .example("beachctl put visitor/7 anna --ttl 30s")
-    .example("beachctl put beach sand --explain")
     .json(JSON_WRITTEN)
     .json(r#"With --lease or --ttl, "lease" instead of "index"."#)
     .exit_1("a condition does not hold, the lease has ended"))]
@@ -379,7 +353,6 @@ pub struct Put {
     /// Read KEY and VALUE as hexadecimal
     #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
     /// Delete the key when this lease ends
@@ -388,7 +361,6 @@ pub struct Put {
     /// Delete the key after this time; grants a new lease, and prints its id
     #[arg(long, value_name = "TIME", value_parser = parse_ttl, conflicts_with = "lease")]
     pub ttl: Option<Duration>,
-    /// What must be true of the key.
     #[command(flatten)]
     pub conditions: Conditions,
 }
@@ -428,30 +400,25 @@ impl KeyOrPrefix {
 
 /// Print the value of a key, or all entries with a prefix
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Without --file, a newline is printed after the value. On a terminal, binary values are \
            printed with escapes.")
     .note(SNAPSHOT)
-    .note(TEXT)
-    .note(EXPLAIN)
     .example("beachctl get beach")
-    .example("beachctl get beach --with-seq")
     .example("beachctl get --prefix user/")
     .example("beachctl get beach --snapshot 42")
     .json(r#"{"key","found","value"?,"seq"?,"applied"?}"#)
     .json(r#"With --stale, also "applied_index" and "age_ms" (null if the age is unknown)."#)
     .json("With --prefix, lines: {\"type\":\"entry\",\"key\",\"seq\",\"value\"}, then \
            {\"type\":\"end\",\"count\",\"snapshot\",\"more\"}.")
-    .json(JSON_ENTRY)
     .exit_1("the key does not exist, or no key has the prefix"))]
 pub struct Get {
-    /// What to print.
     #[command(flatten)]
     pub keys: KeyOrPrefix,
-    /// Print SEQ, a tab, and VALUE. SEQ is the sequence number of the write that set the key
+    /// Print SEQ, a tab, and VALUE. SEQ is the revision of the write that set the key
     #[arg(long, conflicts_with = "prefix")]
     pub with_seq: bool,
-    /// Read the state as of this sequence number or time
+    /// Read at this revision or time
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub snapshot: Option<Moment>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
@@ -460,7 +427,6 @@ pub struct Get {
     /// Use hexadecimal for KEY and for the printed value
     #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
     /// Write the value to a file, byte for byte; - is stdout
@@ -468,67 +434,51 @@ pub struct Get {
     pub file: Option<PathBuf>,
 }
 
-/// Delete a key, or all keys with a prefix
+/// Delete a key, or a prefix
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("With --prefix, one operation deletes all keys with the prefix, and the number of keys \
-           is printed. An empty prefix is refused.")
-    .note(TEXT)
-    .note(CONDITIONS)
-    .note(EXACTLY_ONCE)
-    .note(EXPLAIN)
+#[command(after_long_help = Page::default()
+    .note("--prefix deletes atomically, and prints the number of keys. It must not be empty.")
     .example("beachctl del beach")
     .example("beachctl del --prefix user/7/")
     .json(JSON_WRITTEN)
     .json(r#"With --prefix, also "deleted", the number of keys (null if it is unknown)."#)
     .exit_1("a condition does not hold"))]
 pub struct Del {
-    /// What to delete.
     #[command(flatten)]
     pub keys: KeyOrPrefix,
     /// Read KEY as hexadecimal
     #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
-    /// What must be true of the key.
     #[command(flatten)]
     pub conditions: Conditions,
 }
 
-/// Print the values of several keys from one snapshot
+/// Print the values of several keys at one revision
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note(TEXT)
-    .note(EXPLAIN)
+#[command(after_long_help = Page::default()
     .example("beachctl mget user/7/name user/7/mail")
     .json(r#"Lines: {"key","found","value"?,"seq"?}, then {"type":"end","count","snapshot"}"#)
-    .json(JSON_ENTRY)
     .exit_1("one of the keys does not exist"))]
 pub struct Mget {
     /// The keys
     #[arg(required = true, value_name = "KEY")]
     pub keys: Vec<String>,
-    /// Read the state as of this sequence number or time
+    /// Read at this revision or time
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub snapshot: Option<Moment>,
     /// Use hexadecimal for the keys and for the output
     #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
 
 /// Delete all keys in a range, as one operation
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("An empty START needs --open-start, and an empty END needs --open-end. So an unset \
-           variable of a script deletes nothing.")
-    .note(TEXT)
-    .note(EXACTLY_ONCE)
-    .note(EXPLAIN)
+#[command(after_long_help = Page::default()
+    .note("An empty START or END needs a flag, so an unset variable of a script deletes nothing.")
     .example("beachctl delete-range log/2025 log/2026")
     .json(JSON_WRITTEN))]
 pub struct DeleteRange {
@@ -539,30 +489,23 @@ pub struct DeleteRange {
     /// Read START and END as hexadecimal
     #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
-    /// Which ends of a deleted range may be empty.
     #[command(flatten)]
     pub open: OpenRange,
 }
 
-/// Print the entries of a range or prefix from one snapshot
+/// Print the entries of a range or prefix at one revision
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Each line is KEY<TAB>VALUE, with escapes. START is the smaller key, even with \
            --reverse.")
     .note(SNAPSHOT)
-    .note(TEXT)
-    .note(EXPLAIN)
-    .note("The explanation covers the last page of the scan.")
     .example("beachctl scan --prefix user/ --limit 10")
     .example("beachctl scan a m --keys-only")
     .example("beachctl scan --reverse --limit 1")
-    .example("beachctl scan --prefix user/ --snapshot 42")
     .json("Lines: {\"type\":\"entry\",\"key\",\"seq\",\"value\"?}, then \
-           {\"type\":\"end\",\"count\",\"snapshot\",\"more\"}")
-    .json(JSON_ENTRY))]
+           {\"type\":\"end\",\"count\",\"snapshot\",\"more\"}"))]
 pub struct Scan {
     /// The first key of the range [default: the first key in the database]
     #[arg(conflicts_with = "prefix")]
@@ -575,29 +518,22 @@ pub struct Scan {
     /// Print keys without their values
     #[arg(long)]
     pub keys_only: bool,
-    /// What is read, and how it is printed.
     #[command(flatten)]
     pub listing: Listing,
 }
 
-/// Print all keys, or those with a prefix, from one snapshot
+/// Print all keys, or those with a prefix
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note(TEXT)
-    .note(EXPLAIN)
-    .note("The explanation covers the last page of the scan.")
+#[command(after_long_help = Page::default()
     .example("beachctl keys user/")
     .example("beachctl keys user/ --count")
-    .json(r#"Lines: {"type":"entry","key","seq"}, then {"type":"end","count","snapshot","more"}"#)
-    .json(JSON_ENTRY))]
+    .json(r#"Lines: {"type":"entry","key","seq"}, then {"type":"end","count","snapshot","more"}"#))]
 pub struct Keys {
-    /// Print only keys that begin with PREFIX, without wildcards [default: all
-    /// keys]
+    /// Print only keys that begin with PREFIX, without wildcards [default: all keys]
     pub prefix: Option<String>,
-    /// The same, as scan has it
+    /// The spelling of scan
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
     pub prefix_option: Option<String>,
-    /// What is read, and how it is printed.
     #[command(flatten)]
     pub listing: Listing,
 }
@@ -614,7 +550,7 @@ pub struct Listing {
     /// Print only the number of entries
     #[arg(long)]
     pub count: bool,
-    /// Read the state as of this sequence number or time
+    /// Read at this revision or time
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub snapshot: Option<Moment>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
@@ -623,14 +559,13 @@ pub struct Listing {
     /// Use hexadecimal for START, END, PREFIX, and the output
     #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
 
-/// Apply the writes in a file atomically, with optional conditions
+/// Apply the writes in a file atomically
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Lines of the file:
   put KEY VALUE
   del KEY
@@ -639,9 +574,6 @@ pub struct Listing {
   # a comment")
     .note("The writes are applied only if every condition holds. SEQ is the number that get \
            --with-seq prints. Words may be 'in single quotes' or \"quoted with \\xNN\".")
-    .note(WORDS)
-    .note(EXACTLY_ONCE)
-    .note(EXPLAIN)
     .example("beachctl batch changes.txt")
     .example("beachctl --exactly-once --timeout 30s batch changes.txt")
     .json(JSON_WRITTEN)
@@ -649,33 +581,31 @@ pub struct Listing {
 pub struct Batch {
     /// The file with one write or condition on each line; - is stdin
     pub file: PathBuf,
-    /// Do not decode escapes, and accept bytes that are not UTF-8
+    /// Do not decode \xNN \n \r \t \\ \" in keys and values, and accept bytes that are not UTF-8
     #[arg(long)]
     pub raw: bool,
-    /// Which ends of a deleted range may be empty.
     #[command(flatten)]
     pub open: OpenRange,
-    /// The encoding of the file.
     #[command(flatten)]
     pub encoded: Encoded,
 }
 
-/// Compare keys, then read and write atomically, as a file says
+/// Compare keys, then read and write atomically
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Statements of the file, each on its own line or separated by ;
   if KEY = VALUE             also != < >
   if KEY exists              or absent
   if KEY seq = SEQ           SEQ is what get --with-seq prints
-  if KEY version > N         1 for a new key, 1 more for each put in a transaction
+  if KEY version > N         1 for a new key, plus 1 per put in a transaction
   if KEY created = SEQ       the put that set version 1 has this SEQ
   if KEY lease = ID          0 for a key without a lease
   then                       may be omitted
   put KEY VALUE              also with: lease ID
-  update KEY                 with: value VALUE, lease ID; keeps what is left out
+  update KEY                 with: value VALUE, lease ID; keeps the rest
   del KEY, del-each PREFIX*
-  get KEY, scan PREFIX*      also with: limit N, keys-only, count, snapshot SEQ
-  else                       begins the operations to execute if a condition does not hold
+  get KEY, scan PREFIX*      with: limit N, keys-only, count, snapshot SEQ
+  else                       begins the operations for a failed condition
   begin ... end              a nested transaction, as one operation
   if-each PREFIX* ...        a condition for each key of a range
   # a comment")
@@ -685,44 +615,35 @@ pub struct Batch {
            condition on a missing key does not hold. Words may be 'in single quotes' or \"quoted \
            with \\xNN\".")
     .note("The output has a line for each executed operation, as in the text protocol. The last \
-           line is END then or END else. After END else, the exit code is 1 if the transaction \
-           has no else, or if --check is given.")
+           line is END then or END else.")
     .note("A transaction on the command line:
   echo 'if tide = high; put tide low; else; get tide' | beachctl txn -")
-    .note(WORDS)
-    .note(EXACTLY_ONCE)
-    .note(EXPLAIN)
     .example("beachctl txn change.txt")
-    .example("beachctl txn change.txt --json")
-    .example("beachctl txn change.txt --check")
     .json("{\"succeeded\",\"seq\",\"ops\":[…]}, where succeeded is false if the operations after \
            else were executed")
     .json("Operations: {\"op\":\"put\"}, {\"op\":\"del\",\"count\"}, {\"op\":\"read\",\
            \"entries\":[{\"key\",\"value\"?,\"seq\",\"version\",\"created\",\"lease\"?}],\
            \"more\",\"total\"?}, {\"op\":\"txn\",\"succeeded\",\"ops\"}")
-    .json(JSON_ENTRY)
     .exit_1("the file is not a transaction, or a condition fails, and either --check is given or \
              there is no else"))]
 pub struct Txn {
     /// The file with the statements of the transaction; - is stdin
     pub file: PathBuf,
-    /// Do not decode escapes, and accept bytes that are not UTF-8
+    /// Do not decode \xNN \n \r \t \\ \" in keys and values, and accept bytes that are not UTF-8
     #[arg(long)]
     pub raw: bool,
     /// Exit with code 1 if a condition does not hold, even if the transaction has an else
     #[arg(long)]
     pub check: bool,
-    /// Which ends of a deleted range may be empty.
     #[command(flatten)]
     pub open: OpenRange,
-    /// The encoding of the file.
     #[command(flatten)]
     pub encoded: Encoded,
 }
 
 /// Print the changes of a key, prefix, or range as they happen
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Prints a line for each change until Ctrl-C:
   SEQ<TAB>put<TAB>KEY<TAB>VALUE, and <TAB>lease=ID if the key has a lease
   SEQ<TAB>del<TAB>KEY
@@ -733,16 +654,12 @@ pub struct Txn {
            number are printed again, because some of them may be missing. After --count, the last \
            line on standard error has the number to use.")
     .note("To copy data and keep the copy current, run scan --json, and then watch --from with \
-           the snapshot of its last line plus 1.")
-    .note("If the history no longer reaches back to --from, the exit code is 1, and the message \
-           has the first number that is left.")
-    .note(TEXT)
+           the \"snapshot\" of its last line plus 1.")
     .example("beachctl watch tide")
     .example("beachctl watch --prefix job/ --from 42")
     .example("beachctl watch log/2025 log/2026 --json")
     .json(JSON_CHANGE)
-    .json(JSON_ENTRY)
-    .exit_1("changes are no longer in the history"))]
+    .exit_1("--from is no longer in the history (the message has the first revision left)"))]
 pub struct Watch {
     /// The key, or the first key of a range
     #[arg(value_name = "KEY|START", required_unless_present = "prefix", conflicts_with = "prefix")]
@@ -752,7 +669,7 @@ pub struct Watch {
     /// Watch all keys that begin with PREFIX
     #[arg(long)]
     pub prefix: Option<String>,
-    /// Start at this sequence number, or after the revision of this time [default: the next change]
+    /// Start at this revision, or after the revision of this time [default: the next change]
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub from: Option<Moment>,
     /// Start with the oldest change that the history still has
@@ -764,7 +681,6 @@ pub struct Watch {
     /// Use hexadecimal for KEY, START, END, PREFIX, and the output
     #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
@@ -772,27 +688,23 @@ pub struct Watch {
 /// Print the versions of a key, the newest first
 #[derive(ClapArgs, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("The lines are those of beachctl watch. The last one may be older than the history: it \
            is what the key had when the history started. To read all keys as of one of the \
            others, use --snapshot SEQ with get or scan.")
     .note("The history starts when it is first used, and has the changes of a limited time \
            (beachd --history).")
     .note("A change was applied at or before its time. For recent changes, the difference is at \
-           most about a second. To undo a change, use its sequence number minus 1.")
-    .note(TEXT)
+           most about a second. To undo a change, use its revision minus 1.")
     .example("beachctl history tide")
-    .example("beachctl history tide --limit 3")
     .example("beachctl history tide --times")
     .json(JSON_CHANGE)
     .json(r#"Each line also has "time", which is null if it is unknown."#)
-    .json(JSON_ENTRY)
     .exit_1("the history has no version of the key"))]
 pub struct History {
     /// Begin each line with the time of its change, in UTC
     #[arg(long)]
     pub times: bool,
-    /// What to do instead.
     #[command(subcommand)]
     pub action: Option<HistoryAction>,
     /// The key. For the key trim, type --escapes '\x74rim'
@@ -804,32 +716,29 @@ pub struct History {
     /// Use hexadecimal for KEY and the output
     #[arg(long, conflicts_with = "Backslashes")]
     pub hex: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
 
-/// `history trim`.
 #[derive(Subcommand, Debug)]
 pub enum HistoryAction {
-    /// Drop the history before a sequence number, to reclaim disk space
-    #[command(after_help = Page::default()
-        .note("Afterwards, no node reads snapshots before SEQ, and a watch from an earlier number \
-               fails. Compactions then reclaim the space.")
+    /// Drop the history before a revision, to reclaim disk space
+    #[command(after_long_help = Page::default()
+        .note("Afterwards, reads and watches at a revision before SEQ fail, for all \
+               keys. Compactions then reclaim the space.")
         .example("beachctl history trim 42")
         .json(r#"{"history_floor","index"}"#))]
     Trim {
-        /// The first sequence number to keep, or a time such as '1h ago'
+        /// The first revision to keep, or a time such as '1h ago'
         #[arg(value_parser = parse_past_moment)]
         seq: Moment,
     },
 }
 
-/// `lease`.
 #[derive(Subcommand, Debug)]
 pub enum Lease {
     /// Begin a lease, and print its id
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("The lease ends after its TTL, unless it is renewed. All keys that were put with \
                --lease ID are then deleted at once. A lease never ends early, but a change of \
                leaders can prolong it.")
@@ -843,7 +752,7 @@ pub enum Lease {
         ttl: Duration,
     },
     /// Give a lease its whole time to live again
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("With --keep-alive, the lease is renewed after each third of its TTL, on any node \
                that replies. After Ctrl-C, the lease remains until its TTL has passed.")
         .example("beachctl lease renew 7")
@@ -859,8 +768,8 @@ pub enum Lease {
         keep_alive: bool,
     },
     /// End a lease, and delete its keys
-    #[command(after_help = Page::default()
-        .note("All keys of the lease are deleted under one sequence number.")
+    #[command(after_long_help = Page::default()
+        .note("All keys of the lease are deleted at one revision.")
         .example("beachctl lease revoke 7")
         .json(r#"{"lease","revoked"}"#)
         .exit_1(NO_LEASE))]
@@ -870,7 +779,7 @@ pub enum Lease {
         id: LeaseId,
     },
     /// List the leases, with their remaining time
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("A user who is not an admin does not see the leases of other users.")
         .example("beachctl lease list")
         .json("A line for each lease:")
@@ -878,11 +787,10 @@ pub enum Lease {
     List,
     /// Print the remaining time and the keys of a lease
     #[command(visible_aliases = ["get", "timetolive"])]
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("The first line describes the lease, and each further line is one of its keys.")
         .example("beachctl lease show 7")
         .json(r#"{"lease","ttl_ms","remaining_ms","keys":[{"key"}]}"#)
-        .json(JSON_ENTRY)
         .exit_1(NO_LEASE))]
     Show {
         /// The id of the lease
@@ -896,7 +804,7 @@ pub enum Lease {
 
 /// Wait for a lock, and hold it while a command runs
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Contenders get the lock in the order of their arrival. Each one has a lease, and a key \
            that begins with NAME/. Without COMMAND, beachctl prints the fencing number when it \
            has the lock, and holds the lock until Ctrl-C.")
@@ -905,24 +813,21 @@ pub enum Lease {
     .note(FENCE)
     .example("beachctl lock locks/backup -- ./backup.sh")
     .example("beachctl lock locks/backup --wait 0s -- ./backup.sh")
-    .example("beachctl lock locks/backup --ttl 1m")
     .json(r#"Without COMMAND: {"fence","lease","key"}"#)
     .json("The code of a lost lock is LOCK_LOST.")
     .exit_1("another client has the lock after --wait"))]
 pub struct Lock {
     /// The name of the lock
     pub name: String,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
-    /// How to hold it.
     #[command(flatten)]
     pub holding: Holding,
 }
 
 /// Campaign in an election, or show its leader
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("An election is a lock whose holder publishes VALUE. Candidates lead in the order of \
            their arrival. Without COMMAND, beachctl prints the fencing number when it leads, and \
            resigns at Ctrl-C.")
@@ -933,10 +838,8 @@ pub struct Lock {
     .note(FENCE)
     .example("beachctl elect scheduler 10.0.0.7:80 -- ./scheduler")
     .example("beachctl elect scheduler --leader")
-    .example("beachctl elect scheduler --listen")
     .json(r#"A candidate without COMMAND: {"fence","lease","key"}"#)
     .json(r#"With --leader or --listen, lines: {"leader","fence"?,"lease"?,"key"?,"value"?}"#)
-    .json(JSON_ENTRY)
     .exit_1("there is no leader, another client leads after --wait"))]
 pub struct Elect {
     /// The name of the election
@@ -950,10 +853,8 @@ pub struct Elect {
     /// Print the present leader and each later one, until Ctrl-C
     #[arg(long, visible_alias = "observe", conflicts_with_all = ["value", "ttl", "wait", "command"])]
     pub listen: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
-    /// How to lead.
     #[command(flatten)]
     pub holding: Holding,
 }
@@ -992,7 +893,7 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
 
 /// Write the lines of a file in batches, with progress
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Each line is KEY<TAB>VALUE. Line endings, a byte-order mark, and blank lines are \
            ignored. To load the output of scan, use --escapes.")
     .note("The whole input is checked first, so a long pipe is copied to TMPDIR. If a line is \
@@ -1012,8 +913,7 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
     .note("If the exit code is 3, only the lines that load reports as acknowledged were written.")
     .example("beachctl load --tsv data.tsv")
     .example("beachctl load --tsv --skip-header --quoted -")
-    .json("{\"lines\",\"batches\",\"first_seq\",\"last_seq\",\"seconds\",\
-           \"acknowledged_through\",\"resume_from\"}")
+    .json(JSON_LOADED)
     .exit_1("a line of the file is invalid"))]
 pub struct Load {
     /// The file to load; - is stdin
@@ -1039,72 +939,65 @@ pub struct Load {
     /// If a key is repeated, keep its last value
     #[arg(long)]
     pub keep_last: bool,
-    /// The encoding of the file.
     #[command(flatten)]
     pub encoded: Encoded,
-    /// How the lines are sent.
     #[command(flatten)]
     pub sending: Sending,
 }
 
 /// Print all keys and values, or those with a prefix, as NDJSON
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("Prints one line of JSON for each key, from one snapshot in each region. beachctl \
+#[command(after_long_help = Page::default()
+    .note("Prints one line of JSON for each key, at one revision in each region. beachctl \
            import reads these lines. They have no versions, history, or users, and only the ids \
-           of leases; beachctl backup saves those. The number of keys and the snapshot are \
+           of leases; beachctl backup saves those. The number of keys and the revision are \
            printed to stderr.")
     .note(SNAPSHOT)
     .note("To recover deleted keys, find the SEQ of the deletion with beachctl history KEY, and \
            subtract 1:
-  beachctl export user/ --snapshot 42 --skip-leased | beachctl import --if-absent -")
+  beachctl export a/ --snapshot 42 --skip-leased | beachctl import --if-absent -")
     .example("beachctl export user/ > users.ndjson")
-    .example("beachctl export user/ --snapshot 42 > deleted.ndjson")
     .json("The output is always JSON. Lines: {\"key\"|\"key_base64\",\"value\"|\"value_base64\",\
            \"lease\"?}")
     .json("\"key\" and \"value\" are the data without escapes. Data that is not UTF-8 is in \
            base64.")
     .json(r#"With --stale and without --skip-leased, "lease" is "unknown" in every line."#)
-    .exit_1("the snapshot is not in the history"))]
+    .exit_1("the revision is not in the history"))]
 pub struct Export {
     /// Leave out the keys that had a lease, such as those of locks
     #[arg(long)]
     pub skip_leased: bool,
     /// Print only keys that begin with PREFIX [default: all keys]
     pub prefix: Option<String>,
-    /// The same, as scan has it
+    /// The spelling of scan
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
     pub prefix_option: Option<String>,
-    /// Read the state as of this sequence number or time
+    /// Read at this revision or time
     #[arg(long, value_name = "SEQ", value_parser = parse_past_moment)]
     pub snapshot: Option<Moment>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
     #[arg(long)]
     pub stale: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
 
 /// Write the keys and values that export has printed
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Each line is {\"key\":…,\"value\":…}, as beachctl export prints it. For data that is \
            not UTF-8, use key_base64 or value_base64. Line endings, a byte-order mark, and blank \
            lines are ignored. The whole input is checked first, so a long pipe is copied to \
            TMPDIR.")
     .note("Imported keys have no lease, so they never expire. Keys that had one need \
-           --skip-leased or --drop-leases. All keys get new sequence numbers.")
-    .note("A line replaces the value of an existing key. With --if-absent, the line is skipped \
-           instead. This option needs read access, too, and sends one batch at a time.")
+           --skip-leased or --drop-leases. All keys get new revisions.")
     .note("Lines are sent in batches, as by beachctl load, so an import is not atomic. After a \
            failure, import reports which lines are durable, and which value of --resume-from \
            continues the import.")
     .example("beachctl import users.ndjson")
     .example("beachctl import --if-absent deleted.ndjson")
-    .json("{\"lines\",\"skipped\",\"batches\",\"first_seq\",\"last_seq\",\"seconds\",\
-           \"acknowledged_through\",\"resume_from\"}")
-    .json(r#""lines" includes the skipped lines."#)
+    .json(JSON_LOADED)
+    .json(r#"It also has "skipped". "lines" includes the skipped lines."#)
     .exit_1("a line of the file is invalid"))]
 pub struct Import {
     /// Leave out the keys that had a lease, such as those of locks
@@ -1115,24 +1008,22 @@ pub struct Import {
     pub drop_leases: bool,
     /// The output of export; - is stdin
     pub file: PathBuf,
-    /// Write only keys that do not exist, so that newer values stay
+    /// Skip keys that exist, instead of replacing their values. This needs read access, too, and
+    /// sends one batch at a time
     #[arg(long, conflicts_with = "pipeline")]
     pub if_absent: bool,
-    /// How the lines are sent.
     #[command(flatten)]
     pub sending: Sending,
-    /// The encoding of the file.
     #[command(flatten)]
     pub encoded: Encoded,
 }
 
-/// `member`.
 #[derive(Subcommand, Debug)]
 pub enum Member {
     /// List the members, as known to the leader
-    #[command(after_help = Page::default()
-        .note("A planned member was added by a restore or through etcd's API, and has not joined \
-               yet.")
+    #[command(after_long_help = Page::default()
+        .note("A member that a restore or etcd's API has added is listed as planned until it \
+               starts.")
         .example("beachctl member list")
         .json(r#"{"node","leader","term","index","committed","members":[…]}"#))]
     List,
@@ -1141,7 +1032,7 @@ pub enum Member {
     Remove(Remove),
     Replace(Replace),
     /// Change the address at which the other members reach a member
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("At each start, a member publishes the address from its own settings. Change the \
                address there too, or the next start undoes this command.")
         .example("beachctl member update 3=10.0.0.13:7401")
@@ -1156,7 +1047,7 @@ pub enum Member {
 /// Add a node that was started with --join, as a learner: it receives the data but does not
 /// vote
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("To make the new learner a voter, run beachctl member promote.")
     .example("beachctl member add 4=10.0.0.4:7401")
     .json(r#"{"node","index"}"#))]
@@ -1168,21 +1059,20 @@ pub struct MemberAdd {
 
 /// Make a learner a voter, after it has caught up
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .example("beachctl member promote 4")
     .json(r#"{"node","index"}"#))]
 pub struct Promote {
     /// The node number of the learner
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub node: u64,
-    /// How long to wait for it.
     #[command(flatten)]
     pub wait: Wait,
 }
 
-/// Remove a node from the cluster, even if it is the leader or only planned
+/// Remove a node from the cluster, even if it is the leader or has never started
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .example("beachctl member remove 4")
     .json(r#"{"node","index"}"#))]
 pub struct Remove {
@@ -1194,7 +1084,7 @@ pub struct Remove {
 /// Replace a member that lost its disk: remove it, add it, wait until it has caught up, and
 /// promote it
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("First start the node on its new, empty disk with --join. If the command is \
            interrupted, run it again: it continues where it stopped.")
     .example("beachctl member replace 3")
@@ -1206,29 +1096,27 @@ pub struct Replace {
     /// The address of its peer port [default: its current address]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub peer: Option<String>,
-    /// How long to wait for it.
     #[command(flatten)]
     pub wait: Wait,
 }
 
-/// `user`.
 #[derive(Subcommand, Debug)]
 pub enum User {
     Add(UserAdd),
     /// List the users and their access rights, as known to the queried node
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .example("beachctl user list")
         .json(r#"{"required","users":[{"name","admin","token","certificate","grants":[…]}]}"#))]
     List,
     /// Delete a user; existing connections of the user lose all access
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .example("beachctl user delete app")
         .json(r#"{"user","index"}"#))]
     Delete(UserName),
     Grant(UserGrant),
     Revoke(UserRevoke),
     /// Replace the token of a user, and print the new one once; the old token is no longer valid
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("Do not redirect the output to the file of --token-file: the shell empties that \
                file before beachctl reads it.")
         .example("beachctl user token app > app-new.token")
@@ -1238,7 +1126,7 @@ pub enum User {
 
 /// Add a user, and print the new token once; a user with --certificate has no token
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .example("beachctl user add root --admin > root.token")
     .example("beachctl user add app --write app/ --read app/ --read shared/ > app.token")
     .example("beachctl user add backup --backup --certificate backup")
@@ -1262,7 +1150,6 @@ pub struct UserAdd {
     /// beachd --tls-client-ca)
     #[arg(long, value_name = "DNSNAME")]
     pub certificate: Option<String>,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
     /// Allow an empty PREFIX, which means all keys
@@ -1270,7 +1157,6 @@ pub struct UserAdd {
     pub all_keys: bool,
 }
 
-/// A user.
 #[derive(ClapArgs, Debug)]
 pub struct UserName {
     /// The user name
@@ -1279,7 +1165,7 @@ pub struct UserName {
 
 /// Grant read and write access to a prefix, replacing any earlier grant on this prefix
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .example("beachctl user grant app shared/ --read")
     .json(r#"{"user","index"}"#))]
 pub struct UserGrant {
@@ -1293,7 +1179,6 @@ pub struct UserGrant {
     /// Grant write access only
     #[arg(long)]
     pub write: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
     /// Allow an empty PREFIX, which means all keys
@@ -1303,7 +1188,7 @@ pub struct UserGrant {
 
 /// Revoke the grant on a prefix
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .example("beachctl user revoke app shared/")
     .json(r#"{"user","index"}"#)
     .exit_1("the user has no grant on this prefix"))]
@@ -1312,26 +1197,24 @@ pub struct UserRevoke {
     pub name: String,
     /// The prefix, exactly as granted
     pub prefix: String,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
 
-/// `auth`.
 #[derive(Subcommand, Debug)]
 pub enum Auth {
     /// Require authentication. Only an authenticated admin can enable it, which prevents a lockout
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .example("beachctl --user root --token-file root.token auth enable")
         .json(r#"{"required","index"}"#))]
     Enable,
     /// Stop requiring authentication
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .example("beachctl --user root --token-file root.token auth disable")
         .json(r#"{"required","index"}"#))]
     Disable,
     /// Show whether authentication is required
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .example("beachctl auth status")
         .json(r#"{"required","required_here"}"#))]
     Status,
@@ -1339,7 +1222,7 @@ pub enum Auth {
 
 /// Transfer leadership to another voter
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .example("beachctl transfer-leader")
     .example("beachctl transfer-leader 2")
     .json(r#"{"leader"}"#))]
@@ -1350,9 +1233,9 @@ pub struct TransferLeader {
     pub node: Option<u64>,
 }
 
-/// Download all data into one file, or keep an archive of the log
+/// Download all data into a file, or keep an archive of the log
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("The file has the keys, their history, the leases, and the users. It is not encrypted. \
            Any node can send it to an admin, or to a user with --backup. Each region is \
            consistent, and has every write that was acknowledged before the command began. With \
@@ -1419,7 +1302,7 @@ fn parse_rate(text: &str) -> Result<u64, String> {
 
 /// Copy a node's data to a new directory on its machine
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("The directory is created on the machine of the connected node. Use --endpoints to \
            choose the node. To restore the checkpoint, run beachd restore --from /backup/monday \
            --cluster-id NEW.")
@@ -1441,11 +1324,10 @@ pub struct Checkpoint {
 
 /// Check every block of the nodes' files
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Checks the node at each of the --endpoints, one after the other, and prints one line \
            for each.")
     .example("beachctl verify")
-    .example("beachctl verify --rate 64MiB")
     .json("{\"node\",\"done\",\"rate\",\"ms\",\"bytes\",\"total_bytes\",\"tables\",\"replaced\",\
            \"manifests\",\"segments\",\"damaged\",\"faults\"}")
     .exit_1("a file is damaged or cannot be read"))]
@@ -1460,8 +1342,8 @@ pub struct Verify {
 
 /// Compact a range of keys now, to reclaim disk space
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("Without --all-nodes, it rewrites the tables of the connected node only. Use \
+#[command(after_long_help = Page::default()
+    .note("Without --all-nodes, it rewrites the sstables of the connected node only. Use \
            --endpoints to choose the node.")
     .note("A compaction keeps the history. To free that space too, run beachctl history trim \
            first.")
@@ -1486,16 +1368,14 @@ pub struct Compact {
     /// Start the compaction and return; stats shows its progress
     #[arg(long)]
     pub no_wait: bool,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
 
 /// Find problems that affect safety or performance
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("Queries every node and reports problems that affect safety or performance, the most \
-           urgent one first. Each finding includes the evidence and a remedy.")
+#[command(after_long_help = Page::default()
+    .note("Each finding has its evidence and a remedy. The most urgent one is first.")
     .example("beachctl doctor")
     .example("beachctl doctor --save cluster.json")
     .example("beachctl doctor --from cluster.json")
@@ -1516,13 +1396,11 @@ pub struct Doctor {
 
 /// Watch the load and latency of all nodes
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Shows lag, requests by kind, stalls, and the time spent in each stage during the last \
            interval. Press q to quit.")
     .example("beachctl top")
-    .example("beachctl top --once")
-    .json("A line for each interval:")
-    .json("{\"seconds\",\"nodes\":[{\"node\",\"role\",\"lag\",\"queue\",\"stalled_ms\",\
+    .json("Lines: {\"seconds\",\"nodes\":[{\"node\",\"role\",\"lag\",\"queue\",\"stalled_ms\",\
            \"requests\":[…],\"stages\":{…}}]}"))]
 pub struct Top {
     /// Time between two updates
@@ -1535,11 +1413,10 @@ pub struct Top {
 
 /// Watch the requests of all clients of a node
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Shows the requests of the first endpoint's node as they complete. It never slows the \
            node down: if beachctl cannot keep up, some requests are missing from the output.")
     .example("beachctl monitor --slower 10ms --keys")
-    .example("beachctl monitor --sample 100")
     .json(r#"Lines: {"request","outcome","us","bytes","connection","client","user","key"?}"#)
     .json("{\"dropped\"} is the number of requests that are missing. \"key_text\" and \
            \"key_base64\" are other forms of \"key\"."))]
@@ -1565,7 +1442,6 @@ pub struct Monitor {
     /// Exit after this many requests
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
@@ -1592,13 +1468,11 @@ fn parse_outcome(name: &str) -> Result<Outcome, String> {
     }
 }
 
-/// `frame`.
 #[derive(Subcommand, Debug)]
 pub enum Frame {
     Encode(FrameEncode),
     /// Print each frame as a line of JSON
-    #[command(after_help = Page::default()
-        .note("Needs no server.")
+    #[command(after_long_help = Page::default()
         .example("beachctl frame decode 0000001801020000000000000000000200000000 91471fb5")
         .json("Lines: {\"length\",\"version\",\"opcode\",\"no_crc\",\"request_id\",\
                \"deadline_ms\"|\"status\",\"request\"|\"reply\"}")
@@ -1609,8 +1483,7 @@ pub enum Frame {
 
 /// Print the frame of a request: hello, or a command of the text protocol, such as put K V
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("Needs no server.")
+#[command(after_long_help = Page::default()
     .example("beachctl frame encode get beach")
     .example("beachctl frame encode --raw get beach | nc -w 1 HOST 7400 | xxd")
     .json(r#"{"hex","length"}"#))]
@@ -1648,13 +1521,11 @@ pub struct FrameInput {
 
 /// Explain each frame, field by field
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("Needs no server.")
+#[command(after_long_help = Page::default()
     .example("beachctl frame explain 0000001801020000000000000000000200000000 91471fb5")
     .example("beachctl frame encode get beach | beachctl frame explain")
     .json("See beachctl frame decode."))]
 pub struct FrameExplain {
-    /// The frames.
     #[command(flatten)]
     pub input: FrameInput,
     /// Show long keys and values in full instead of shortening them
@@ -1662,9 +1533,9 @@ pub struct FrameExplain {
     pub full: bool,
 }
 
-/// Show what fills the database: live data, history, prefixes, keys, and users
+/// Show which prefixes, keys, and users fill the database
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("One replica of each region measures all stored versions of the keys. The sizes are \
            those of keys and values before compression. A listed prefix ends with / or :, and is \
            at most three levels below PREFIX.")
@@ -1684,14 +1555,13 @@ pub struct Usage {
     /// Show at most this many rows in each list
     #[arg(long, value_name = "N", default_value_t = 10)]
     pub limit: u16,
-    /// What a backslash in an argument means.
     #[command(flatten)]
     pub backslashes: Backslashes,
 }
 
 /// Create a cluster on nodes that wait with --join
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("All members must run with --join on empty directories. The command uses their peer \
            ports, so with TLS it needs the certificate of a node. It is safe to repeat.")
     .note("If all nodes have --tls-client-ca, the admin logs in with a certificate for its name. \
@@ -1712,12 +1582,12 @@ pub struct Init {
     pub wait: Duration,
 }
 
-/// Create a certificate authority, and certificates for nodes and clients
+/// Create a CA, and certificates for nodes and clients
 #[derive(ClapArgs, Debug)]
-#[command(after_help = Page::default()
-    .note("The command needs no server. It writes NAME.pem and NAME.key for the CA (ca), for each \
-           node, and for each client. It keeps existing files. Do not copy ca.key to a node, \
-           because it can sign any certificate.")
+#[command(after_long_help = Page::default()
+    .note("The command needs no server. It writes NAME.pem and NAME.key for the certificate \
+           authority (ca), each node, and each client. It keeps existing files. Do not copy \
+           ca.key to a node, because it can sign any certificate.")
     .example("beachctl cert certs 10.0.0.1 10.0.0.2 10.0.0.3")
     .example("beachctl cert certs --client app")
     .json(r#"{"certificate","key","created"} for each one"#))]

@@ -12,6 +12,9 @@ use clap::{Args, Command};
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct Backslashes {
     /// Take backslashes and * in a key as typed
+    ///
+    /// In a shell, a value is taken as typed, but a key with a backslash needs --raw or
+    /// --escapes.
     #[arg(long)]
     pub raw: bool,
     /// Decode \xNN \n \r \t \\ \" in the arguments

@@ -9,12 +9,10 @@ use rustyline::{Context, Helper};
 
 /// Completes the word before the cursor.
 pub struct Completion {
-    /// The prompt's commands.
     commands: Command,
 }
 
 impl Completion {
-    /// Completes the subcommands of `commands`.
     pub fn new(mut commands: Command) -> Self {
         // It adds `help` and `--help`.
         commands.build();

@@ -1,37 +1,20 @@
-//! The layout of `--help`: an overview of all commands, and a [`Page`] for each command.
+//! The layout of the help: an overview of all commands, and a [`Page`] for each command.
 //!
-//! `beachctl --help` lists the commands by task and fits on two screens. Examples, JSON documents,
-//! and exit codes are on the page of each command: `beachctl get --help`.
+//! `-h` fits on one screen. `--help` adds the rare options, examples, JSON documents, and exit
+//! codes.
 
 use crate::text::exit;
 use beachdb_base::units::NOTATION;
+use beachdb_terminal::TAGLINE;
 use beachdb_terminal::text::folded;
-use clap::Subcommand;
 use clap::builder::StyledStr;
 use clap::builder::styling::Styles;
+use clap::{Arg, Subcommand};
 
-/// The commands by task, in the order of `beachctl --help`.
-const GROUPS: [(&str, &[&str]); 7] = [
-    (
-        "Data",
-        &[
-            "put",
-            "get",
-            "mget",
-            "del",
-            "delete-range",
-            "scan",
-            "keys",
-            "batch",
-            "txn",
-            "watch",
-            "history",
-            "load",
-            "export",
-            "import",
-            "table",
-        ],
-    ),
+/// The commands by task.
+const GROUPS: [(&str, &[&str]); 8] = [
+    ("Keys", &["put", "get", "mget", "del", "delete-range", "scan", "keys", "batch", "txn"]),
+    ("Data", &["watch", "history", "load", "export", "import", "table"]),
     ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["status", "init", "member", "transfer-leader", "region"]),
     (
@@ -43,33 +26,27 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Tools", &["frame", "completions"]),
 ];
 
-const OVERVIEW: &str = "\
+/// What follows the options in `beachctl -h`.
+pub(super) const SHORT_NOTES: &str = "\
 Examples:
   beachctl put beach 'fine sand'
   beachctl get beach
   beachctl scan --prefix user/ --limit 10
   beachctl --endpoints 10.0.0.1:7400,10.0.0.2:7400 status
-  beachctl doctor
 
-Run beachctl COMMAND --help for examples, JSON output, and exit codes of a command.
-Without a command, beachctl opens a prompt. If stdin is not a terminal, it runs the commands from stdin until one fails.
-At the prompt, Ctrl-C ends the running command. Lines without values are saved in ~/.local/state/beachctl/history.
+Run beachctl COMMAND --help for a command's examples and JSON output.";
 
-Values are stored as typed, and --escapes decodes \\xNN \\n \\r \\t \\\\ \\\". The prompt and scripts decode them unless --raw is given.";
+const PROMPT: &str = "\
+    Without a command, beachctl opens a prompt. If stdin is not a terminal, it runs the commands \
+    from stdin until one fails. The prompt and these scripts decode \\xNN \\n \\r \\t \\\\ \\\" \
+    unless --raw is given. Lines without values are saved in ~/.local/state/beachctl/history.";
 
-pub(super) const CONDITIONS: &str = "\
-    If a condition (--if-absent, --if-exists, --if-seq) does not hold, nothing is written, and \
-    the exit code is 1.";
+pub(super) const JSON_LOADED: &str =
+    r#"{"lines","batches","first_seq","last_seq","seconds","acknowledged_through","resume_from"}"#;
 
 pub(super) const JSON_WRITTEN: &str = r#"{"index","first_seq","last_seq","ops"}"#;
 
-const JSON_FAILURE: [&str; 2] = [
-    r#"On failure: {"error":{"code","effect","message","retry_after_ms"?,"reason"?}}"#,
-    "The effect is none, not_applied, applied, or unknown. For BUSY, the reason is a word such as \
-     queue.",
-];
-
-/// What `--help` of one command shows after its options.
+/// What `--help` of one command shows after its options. clap wraps each line to the terminal.
 #[derive(Default)]
 pub(super) struct Page {
     notes: String,
@@ -79,13 +56,9 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Adds a paragraph. A line that begins with a space belongs to a list, and is not folded.
+    /// Adds a paragraph. Its indented lines, like the examples, must fit in 80 columns.
     pub fn note(mut self, paragraph: &str) -> Self {
-        for line in paragraph.lines() {
-            self.notes += &if line.starts_with(' ') { line.to_owned() } else { folded(line, 0) };
-            self.notes += "\n";
-        }
-        self.notes += "\n";
+        self.notes += &format!("{paragraph}\n\n");
         self
     }
 
@@ -96,7 +69,8 @@ impl Page {
 
     /// Adds a document that `--json` prints, or a sentence about it.
     pub fn json(mut self, line: &str) -> Self {
-        self.json += &format!("  {}\n", folded(line, 2));
+        // A line can only be wrapped at a space.
+        self.json += &format!("  {}\n", line.replace(",\"", ", \""));
         self
     }
 
@@ -107,23 +81,41 @@ impl Page {
 }
 
 impl From<Page> for StyledStr {
-    fn from(page: Page) -> Self {
-        let Page { notes, examples, json, exit_1 } =
-            JSON_FAILURE.into_iter().fold(page, Page::json);
-        let codes = exit::codes(exit_1);
+    fn from(Page { notes, examples, json, exit_1 }: Page) -> Self {
+        let codes = fold_exit_codes(&exit::codes(exit_1));
         format!("{notes}Examples:\n{examples}\nJSON (--json):\n{json}\n{codes}").into()
     }
 }
 
-/// The help template of `beachctl` and of its prompt: clap has no groups for subcommands.
-#[must_use]
-pub(crate) fn template<C: Subcommand>() -> String {
+/// Continues each long meaning below its beginning, and not below its code.
+fn fold_exit_codes(table: &str) -> String {
+    let rows = table.lines().map(|row| row.split_at("  0  ".len()));
+    rows.map(|(code, meaning)| format!("{code}{}\n", folded(meaning, code.len()))).collect()
+}
+
+/// Leaves most global options to `--help`, because the help of every command repeats them.
+pub(super) fn hide_rare_option(option: Arg) -> Arg {
+    let is_common = matches!(option.get_id().as_str(), "endpoints" | "json");
+    option.hide_short_help(!is_common)
+}
+
+fn heading(name: &str) -> String {
+    format!("{0}{name}:{0:#}", Styles::styled().get_header())
+}
+
+/// The commands in `beachctl -h`.
+pub(super) fn command_names() -> String {
+    let rows = GROUPS.map(|(group, names)| format!("  {group:<13}{}", names.join(" ")));
+    format!("{}\n{}", heading("Commands"), rows.join("\n"))
+}
+
+/// The commands in `beachctl --help`, because clap has no groups for subcommands.
+pub(super) fn command_list<C: Subcommand>() -> String {
     let commands = C::augment_subcommands(clap::Command::new("beachctl"));
-    let styles = Styles::styled();
-    let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
-    let heading = |name| format!("\n{0}{name}:{0:#}\n", styles.get_header());
+    let literal = *Styles::styled().get_literal();
+    let mut text = String::new();
     for (group, names) in GROUPS {
-        text += &heading(group);
+        text += &format!("\n{}\n", heading(group));
         for command in names.iter().filter_map(|name| commands.find_subcommand(name)) {
             let name = command.get_name();
             let about = command.get_about().unwrap_or_default();
@@ -133,16 +125,26 @@ pub(crate) fn template<C: Subcommand>() -> String {
                 [alias] => format!(" [alias: {alias}]"),
                 aliases => format!(" [aliases: {}]", aliases.join(", ")),
             };
-            text += &format!("  {0}{name:<15}{0:#}  {about}{aliases}\n", styles.get_literal());
+            text += &format!("  {literal}{name:<15}{literal:#}  {about}{aliases}\n");
         }
     }
-    text + &heading("Options") + "{options}{after-help}\n"
+    text.trim().to_owned()
+}
+
+/// The help template of `beachctl`, whose commands are its `before_help`.
+pub(super) fn overview_template() -> String {
+    let usage = "{about}\n\n{usage-heading} {usage}\n\n{before-help}";
+    format!("{TAGLINE}\n\n{usage}{}\n{{options}}{{after-help}}", heading("Options"))
+}
+
+/// The help template of the prompt.
+pub(crate) fn template<C: Subcommand>() -> String {
+    format!("{{about}}\n\n{}\n\n{}\n{{options}}", command_list::<C>(), heading("Options"))
 }
 
 /// What follows the options in `beachctl --help`.
-#[must_use]
-pub fn overview() -> String {
-    format!("{OVERVIEW}\n{NOTATION}\n\n{}", exit::TABLE)
+pub(super) fn notes() -> String {
+    format!("{SHORT_NOTES}\n\n{PROMPT}\n\n{NOTATION}\n\n{}", fold_exit_codes(exit::TABLE))
 }
 
 #[cfg(test)]
@@ -162,9 +164,9 @@ pub(crate) mod tests {
             let name = format!("{parent}{}", inner.get_name());
             all.extend(examples(&format!("{name} "), inner));
 
-            let has_page = inner.get_after_help().is_some();
+            let has_page = inner.get_after_long_help().is_some();
             assert_eq!(has_page, !inner.is_subcommand_required_set(), "the page of {name}");
-            if let Some(page) = inner.get_after_help().map(ToString::to_string) {
+            if let Some(page) = inner.get_after_long_help().map(ToString::to_string) {
                 let lines = page.lines().skip_while(|line| *line != "Examples:").skip(1);
                 let lines = lines.map_while(|line| line.strip_prefix("  "));
                 all.push((name, lines.map(str::to_owned).collect()));
@@ -181,16 +183,6 @@ pub(crate) mod tests {
         grouped.sort_unstable();
         known.sort_unstable();
         assert_eq!(grouped, known);
-    }
-
-    #[test]
-    fn overview_fits_on_two_screens() {
-        // The values of the user's variables may have any length.
-        let mut command = Args::command().mut_args(|argument| argument.hide_env_values(true));
-        let help = command.render_help().to_string();
-        assert!(help.lines().count() <= 100, "{help}");
-        let long: Vec<&str> = help.lines().filter(|line| line.chars().count() > 140).collect();
-        assert!(long.is_empty(), "{long:#?}");
     }
 
     #[test]

@@ -11,17 +11,16 @@ use encoding_rs::Encoding;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The condition under which a key is written. If it does not hold, nothing is written and the exit
-/// code is 1.
+/// The condition under which a key is written.
 #[derive(ClapArgs, Debug)]
 pub struct Conditions {
-    /// Proceed only if the key does not exist
+    /// Change nothing if the key exists
     #[arg(long, conflicts_with_all = ["if_exists", "if_seq"])]
     pub if_absent: bool,
-    /// Proceed only if the key exists
+    /// Change nothing unless the key exists
     #[arg(long, conflicts_with = "if_seq")]
     pub if_exists: bool,
-    /// Proceed only if the key has this sequence number, as printed by get --with-seq
+    /// Change nothing unless the key has this revision, as printed by get --with-seq
     #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
     pub if_seq: Option<u64>,
 }
@@ -30,16 +29,16 @@ pub struct Conditions {
 #[derive(ClapArgs, Debug)]
 pub struct Sending {
     /// Maximum number of lines in a batch
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, hide_short_help = true, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub batch_lines: u32,
     /// Maximum number of batches in flight [default: 8; always 1 with --exactly-once]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    #[arg(long, hide_short_help = true, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub pipeline: Option<u32>,
     /// Start at this line, and skip all earlier lines
     #[arg(long, default_value_t = 1, value_name = "LINE", value_parser = clap::value_parser!(u64).range(1..))]
     pub resume_from: u64,
     /// Append a line to this file for each acknowledged batch
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, hide_short_help = true, value_name = "FILE")]
     pub ack_log: Option<PathBuf>,
 }
 
@@ -98,7 +97,7 @@ impl OpenRange {
     }
 }
 
-/// Reads a sequence number or a time.
+/// Reads a revision or a time.
 pub fn parse_moment(text: &str) -> Result<Moment, String> {
     Moment::parse(text, wall_clock().as_millis() as u64)
 }
@@ -124,7 +123,6 @@ pub struct Wait {
 /// A node and where its peers reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeAt {
-    /// Its number.
     pub node: u64,
     /// `HOST:PORT` of its peer port.
     pub address: String,

@@ -4,24 +4,22 @@ use super::help::Page;
 use super::options::{Wait, parse_address};
 use clap::{Args, Subcommand, value_parser};
 
-/// `region`.
 #[derive(Subcommand, Debug)]
 pub enum Region {
     /// List the regions with their keys, members, sizes, and load
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("A region has the keys from FROM up to but excluding TO. SIZE is that of the \
-               leader's tables and memtables. The command counts the writes for one second.")
-        .note("A scan reads one region after the other. Each region's part is a consistent \
-               snapshot, but the whole scan is not.")
+               leader's sstables and memtables. The command counts the writes for one second.")
+        .note("A scan reads one region after the other. Each region's part is \
+               consistent, but the whole scan is not.")
         .example("beachctl region list")
-        .json("One line per region:")
-        .json("{\"region\",\"start\",\"end\",\"epoch\",\"addresses\",\"leader\",\"members\",\
+        .json("Lines: {\"region\",\"start\",\"end\",\"epoch\",\"addresses\",\"leader\",\"members\",\
                \"missing\",\"bytes\",\"writes_per_s\"}")
         .exit_1("a region has no leader, or a member lacks its replica"))]
     List,
     Split(Split),
     /// Give a node a replica of a region, as one more voter
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("Use it to grow a region after a restore or a recovery. If the command is \
                interrupted, run it again.")
         .example("beachctl region add 2 --to 4")
@@ -31,7 +29,7 @@ pub enum Region {
     Move(Move),
     Balance(Balance),
     /// Rebuild missing replicas, and update the addresses in all regions
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("A member lacks a replica if its disk was replaced, or if it was down during a \
                split and then received a snapshot.")
         .example("beachctl region repair")
@@ -42,7 +40,7 @@ pub enum Region {
 
 /// Give the keys from KEY on to a new region, on the same nodes
 #[derive(Args, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Regions help only if the event loop of one leader is the bottleneck, and the nodes \
            have idle cores.")
     .note("A split cannot be undone. The keys that move lose their history, and etcdctl snapshot \
@@ -67,7 +65,6 @@ pub struct Split {
     /// KEY is hexadecimal
     #[arg(long, conflicts_with = "table")]
     pub hex: bool,
-    /// What a backslash in KEY means.
     #[command(flatten)]
     pub backslashes: super::backslashes::Backslashes,
     /// The node that leads the new region first [default: the leader of the old one]
@@ -93,14 +90,13 @@ pub struct Add {
     /// The peer port of that node, if it has no region yet
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub peer: Option<String>,
-    /// How long to wait for it.
     #[command(flatten)]
     pub wait: Wait,
 }
 
 /// Move a region's replica from one node to another
 #[derive(Args, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("The new replica becomes a voter before the old one is removed and deleted. If the \
            command is interrupted, run it again.")
     .note("Start a node that has no region yet with --join and --cluster-id NAME.REGION, and pass \
@@ -113,7 +109,6 @@ pub struct Move {
     /// The node that gives up its replica
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     pub from: u64,
-    /// The new replica.
     #[command(flatten)]
     pub new: Add,
     /// Continue although both nodes are voters, so that the region has one voter less afterwards
@@ -123,12 +118,11 @@ pub struct Move {
 
 /// Spread the leaders of the regions over the nodes
 #[derive(Args, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("The command counts the writes for one second. It transfers leaders, and moves no data.")
     .example("beachctl region balance")
     .example("beachctl region balance --yes")
-    .json("One line per transfer:")
-    .json(r#"{"region","from","to","done"}"#)
+    .json(r#"Lines: {"region","from","to","done"}"#)
     .exit_1("a transfer was refused"))]
 pub struct Balance {
     /// Transfer the leaders; without this, the transfers are only printed

@@ -1,6 +1,6 @@
 //! The command line of `table`.
 
-use super::help::{CONDITIONS, JSON_WRITTEN, Page};
+use super::help::{JSON_LOADED, JSON_WRITTEN, Page};
 use super::options::{Conditions, Encoded, Sending};
 use beachdb_client::table::KeyColumn;
 use clap::{Args, Subcommand, ValueEnum};
@@ -10,27 +10,23 @@ const PARTS: &str = "\
     A part of the type text is taken literally. A part of the type bytes is text with \\xNN \\n \
     \\r \\t \\\\ \\\" escapes.";
 
-const JSON_TABLE: &str = r#"{"table","key":[{"name","type"}]}"#;
-
 const NO_TABLE: &str = "the table does not exist";
 
-/// `table`.
 #[derive(Subcommand, Debug)]
 pub enum Table {
     Create(Create),
     /// List the tables and their keys
     #[command(visible_alias = "ls")]
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("The command needs the right to read all keys. It stops after 10,000 tables.")
         .example("beachctl table list")
-        .json("One line per table:")
-        .json(JSON_TABLE)
+        .json(r#"Lines: {"table","key":[{"name","type"}]}"#)
         .exit_1("the list is incomplete"))]
     List,
     /// Print the key of a table
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .example("beachctl table describe readings")
-        .json(JSON_TABLE)
+        .json(r#"{"table","key":[{"name","type"}]}"#)
         .exit_1(NO_TABLE))]
     Describe {
         /// The table
@@ -39,7 +35,7 @@ pub enum Table {
     Put(Put),
     Set(Set),
     /// Print a row as JSON
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note(PARTS)
         .example("beachctl table get readings oslo 1719878400")
         .json(r#"{"found","seq"?,"row"?}"#)
@@ -47,7 +43,7 @@ pub enum Table {
     Get(RowKey),
     /// Delete a row
     #[command(visible_aliases = ["delete", "rm"])]
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("The command succeeds even if the row does not exist.")
         .note(PARTS)
         .example("beachctl table del readings oslo 1719878400")
@@ -57,7 +53,7 @@ pub enum Table {
     Scan(Scan),
     Load(Load),
     /// Delete a table with all its rows
-    #[command(after_help = Page::default()
+    #[command(after_long_help = Page::default()
         .note("One operation deletes all keys under NAME/. Stop the table's writers first, \
                because a later write would leave a row behind.")
         .example("beachctl table drop readings")
@@ -71,7 +67,7 @@ pub enum Table {
 
 /// Create a table, which is all keys under NAME/
 #[derive(Args, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("Rows are sorted by the parts of their key. Other columns are not declared: each row is \
            one JSON object.")
     .example("beachctl table create readings --key station:text,at:int")
@@ -101,9 +97,8 @@ pub struct RowKey {
 
 /// Store a row, in place of any row with this key
 #[derive(Args, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note(PARTS)
-    .note(CONDITIONS)
     .example(r#"beachctl table put readings oslo 1719878400 '{"c": 17.5, "wind": 3}'"#)
     .example("beachctl table put users ada --file ada.json --if-absent")
     .json(JSON_WRITTEN)
@@ -117,14 +112,13 @@ pub struct Put {
     /// Read the row from a file; - is stdin
     #[arg(long)]
     pub file: Option<PathBuf>,
-    /// What must be true of the row's key.
     #[command(flatten)]
     pub conditions: Conditions,
 }
 
 /// Change some columns of a row, and keep the others
 #[derive(Args, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("A VALUE that is valid JSON is stored as JSON. Any other VALUE is stored as text, but \
            is refused if it begins with {, [, or a double quote. If the row does not exist, it is \
            created.")
@@ -146,14 +140,16 @@ pub struct Set {
     pub unset: Vec<String>,
 }
 
-/// Print rows from one snapshot, as aligned columns, CSV, or NDJSON
+/// Print rows at one revision, as aligned columns, CSV, or NDJSON
 #[derive(Args, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("In CSV, text that begins with =, +, -, or @ gets an apostrophe in front, so that a \
            spreadsheet does not run it as a formula. table load removes this apostrophe. Quotes \
            mark text that looks like a number, so the CSV loads back with the same types.")
+    .note("Aligned and CSV output have at most 4,096 columns, and begin after the last row was \
+           read. Above 16 MiB, they use a file in TMPDIR.")
     .note(PARTS)
-    .example("beachctl table scan readings oslo --from 1719878400 --limit 100 --columns at,c")
+    .example("beachctl table scan readings oslo --from 1719878400 --columns at,c")
     .example("beachctl table scan readings --csv --bom")
     .example("beachctl table scan readings --ndjson")
     .json("One line per row: an object with the parts of the key and the columns.")
@@ -195,24 +191,29 @@ pub struct Scan {
 
 /// Store the rows of a CSV or NDJSON file
 #[derive(Args, Debug)]
-#[command(after_help = Page::default()
+#[command(after_long_help = Page::default()
     .note("The whole file is checked first. If a row is invalid or ambiguous, nothing is written, \
            and the error names the flag that decides. Each row replaces any stored row with the \
            same key.")
-    .note("The header of a CSV file must name the parts of the table's key. Lines above it are \
-           skipped. A column becomes numbers or booleans only if all its non-empty cells have \
-           that type; otherwise it is text. Needless quotes also mark text. Empty cells are \
-           omitted.")
+    .note("The header of a CSV file is the first row within 50 lines that names all parts of the \
+           key. Its comma, semicolon, tab, or | is the separator. Earlier lines and repeated \
+           headers are skipped, and an unnamed column is called column_N.")
+    .note("Spaces and quotes around a cell are removed, and empty cells are omitted. A line break \
+           within quotes is stored as LF.")
+    .note("A column is numeric or boolean only if all its non-empty cells in this file are. Cells \
+           such as 007, dates, and percentages are text. Needless quotes also mark text, unless \
+           the file quotes every cell. Under a quoted column name, as table scan writes it, each \
+           cell has its own type.")
+    .note("If a column does not show what 1,234 means, pass --decimal or --text. With semicolons \
+           as separators, 17,5 has a decimal comma.")
     .note("Before the first write, a warning shows an example of each way in which cells are \
            changed, or lines are skipped. Use --dry-run to read the warnings first.")
     .note("Rows are sent in batches, as by beachctl load. After a failure, the command reports \
            which lines are durable, and which value of --resume-from continues the load.")
     .example("beachctl table load readings readings.csv --dry-run")
     .example("beachctl table load readings rows.ndjson")
-    .example("beachctl table load readings export.txt --columns station,at,-,c --decimal comma \
-              --null n/a")
-    .json("{\"lines\",\"batches\",\"first_seq\",\"last_seq\",\"seconds\",\
-           \"acknowledged_through\",\"resume_from\"}")
+    .example("beachctl table load readings a.txt --columns station,at,-,c --decimal comma")
+    .json(JSON_LOADED)
     .json(r#"With --dry-run: {"format","rows","columns":[{"name","type"}],"sample":[ROW]}"#)
     .exit_1("the table does not exist, a row of the file is invalid"))]
 pub struct Load {
@@ -230,13 +231,10 @@ pub struct Load {
     /// If rows have the same key, keep the last one
     #[arg(long)]
     pub keep_last: bool,
-    /// The encoding of the file.
     #[command(flatten)]
     pub encoded: Encoded,
-    /// How the rows are sent.
     #[command(flatten)]
     pub sending: Sending,
-    /// How CSV is read.
     #[command(flatten)]
     pub csv: Csv,
 }
@@ -246,17 +244,17 @@ pub struct Load {
 #[command(next_help_heading = "CSV options")]
 pub struct Csv {
     /// Read CSV, even if the file begins like JSON
-    #[arg(long = "csv")]
+    #[arg(long = "csv", hide_short_help = true)]
     pub is_csv: bool,
     /// The character between cells, or the word tab [default: comma, semicolon, tab, or |]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator)]
     pub separator: Option<char>,
     /// Whether quotes around a cell are removed [default: remove]
-    #[arg(long, value_name = "ACTION")]
+    #[arg(long, hide_short_help = true, value_name = "ACTION")]
     pub quotes: Option<Quotes>,
     /// The line of the header [default: the first row that names all parts of the key and is no
     /// title, within the first 50 lines]. With --columns, 0 means no header
-    #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u32).range(0..=HEAD_LINES as i64))]
+    #[arg(long, hide_short_help = true, value_name = "LINE", value_parser = clap::value_parser!(u32).range(0..=HEAD_LINES as i64))]
     pub header_line: Option<u32>,
     /// Name the columns of a file without a header; - skips a column. To replace a header's names,
     /// add --header-line
@@ -269,14 +267,13 @@ pub struct Csv {
     #[arg(long, value_delimiter = ',', value_name = "NAME,…")]
     pub text: Vec<String>,
     /// Treat cells with this text as empty, such as n/a. Repeatable
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    #[arg(long, hide_short_help = true, value_name = "TEXT", allow_hyphen_values = true)]
     pub null: Vec<String>,
     /// What to do with a last row that begins with a word such as Total
-    #[arg(long, value_name = "ACTION")]
+    #[arg(long, hide_short_help = true, value_name = "ACTION")]
     pub total: Option<Total>,
 }
 
-/// What a last row such as `Total,17` is.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Total {
     /// It is a sum, and is not loaded
@@ -285,7 +282,6 @@ pub enum Total {
     Keep,
 }
 
-/// What a quote at the beginning of a cell means.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Quotes {
     /// Quotes enclose a cell, as spreadsheets write it
@@ -294,7 +290,6 @@ pub enum Quotes {
     Keep,
 }
 
-/// The mark before the fraction of a number.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decimal {
     /// 1,234.5
