@@ -5,7 +5,7 @@ use super::settings::{
     ADVERTISE, ADVERTISE_PEER, HTTP, INITIAL_CLUSTER, JOIN, Key, LISTEN, NODE_ID, PEER_LISTEN,
     TLS_AUTO, TLS_CERT,
 };
-use super::{ConfigError, Formation, Values};
+use super::{ConfigError, Formation, Purpose, Values, bad};
 use crate::net::listeners::{Endpoint, LOCAL, Place, Security};
 use crate::net::url::Url;
 use beachdb_base::NodeId;
@@ -20,11 +20,9 @@ pub(super) type Resolve = fn(&Address<'_>) -> Result<SocketAddr, String>;
 /// Where the ports listen. The peer port has at least one address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Addresses {
-    /// For clients.
     pub listen: Vec<SocketAddr>,
-    /// For other nodes.
     pub peer: Vec<SocketAddr>,
-    /// For the HTTP pages; empty if they are off.
+    /// Empty if the HTTP pages are off.
     pub http: Vec<SocketAddr>,
     /// The sockets of `--listen-urls`. Only the first region has those for Unix.
     pub listen_urls: Vec<Endpoint>,
@@ -56,10 +54,6 @@ impl Addresses {
     }
 }
 
-fn bad(setting: &'static str, value: &str, why: &dyn ToString) -> ConfigError {
-    ConfigError::BadValue { setting, value: value.to_owned(), why: why.to_string() }
-}
-
 /// Where a port listens. Two names with the same address count once.
 pub(super) fn listens(
     (setting, list): (&'static str, &str),
@@ -68,7 +62,7 @@ pub(super) fn listens(
     let mut all = Vec::new();
     for text in list.split(',') {
         if text.trim_ascii().is_empty() && text != list {
-            return Err(bad(setting, list, &"an address is missing next to a `,`"));
+            return Err(bad(setting, list, "an address is missing next to a `,`"));
         }
         let address = listens_at(setting, text, resolve)?;
         if address.port() == 0 || !all.contains(&address) {
@@ -88,9 +82,9 @@ pub(super) fn endpoints(
     let mut all = Vec::new();
     for text in s.list(key) {
         let Url { is_tls, is_unix, address } =
-            Url::parse(&text).map_err(|why| bad(setting, &text, &why))?;
+            Url::parse(&text).map_err(|why| bad(setting, &text, why))?;
         if is_tls && s.find(&TLS_CERT).is_none() && !s.get(&TLS_AUTO) {
-            return Err(bad(setting, &text, &"this URL requires --tls-cert and --tls-key"));
+            return Err(bad(setting, &text, "this URL requires --tls-cert and --tls-key"));
         }
 
         let place = if is_unix {
@@ -98,10 +92,8 @@ pub(super) fn endpoints(
         } else {
             Place::Tcp(listens_at(setting, &address, resolve)?)
         };
-        all.push(Endpoint {
-            place,
-            security: if is_tls { Security::Tls } else { Security::Plain },
-        });
+        let security = if is_tls { Security::Tls } else { Security::Plain };
+        all.push(Endpoint { place, security });
     }
     Ok(all)
 }
@@ -113,11 +105,11 @@ fn listens_at(
 ) -> Result<SocketAddr, ConfigError> {
     let address = Address::parse(text).map_err(|e| match e {
         AddressError::NoPort { .. } if setting == "http" => {
-            bad(setting, text, &format!("{e}, or `off`"))
+            bad(setting, text, format!("{e}, or `off`"))
         }
-        _ => bad(setting, text, &e),
+        _ => bad(setting, text, e),
     })?;
-    resolve(&address).map_err(|why| bad(setting, text, &why))
+    resolve(&address).map_err(|why| bad(setting, text, why))
 }
 
 /// Two ports of a node cannot listen at one address. Takes the settings with their values.
@@ -134,11 +126,8 @@ pub(super) fn check_apart(ports: [(&'static str, &str); 3]) -> Result<(), Config
             list.split(',').flat_map(Address::parse).any(|other| other.normal() == address.normal())
         };
         if let Some((other, _)) = ports[..at].iter().find(is_same) {
-            return Err(bad(
-                setting,
-                text,
-                &format!("--{other} has the same address; change one of the ports"),
-            ));
+            let why = format!("--{other} has the same address; change one of the ports");
+            return Err(bad(setting, text, why));
         }
     }
     Ok(())
@@ -157,22 +146,37 @@ fn one_of(found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
 }
 
 /// Reads `--initial-cluster` and `--join`. Also returns this node's own address in the list.
-pub(super) fn formation(s: &Values) -> Result<(Formation, Option<String>), ConfigError> {
+pub(super) fn formation(
+    s: &Values,
+    purpose: Purpose,
+) -> Result<(Formation, Option<String>), ConfigError> {
     let me = NodeId(s.get(&NODE_ID));
     let join = s.get(&JOIN);
+    let is_restore = purpose != Purpose::Run;
     let Some(text) = s.find(&INITIAL_CLUSTER) else {
+        if join && is_restore {
+            let why = "a restore creates a single-node cluster; remove this setting and add members later with `beachctl member add`";
+            return Err(bad("join", "true", why));
+        }
         return Ok((if join { Formation::Join } else { Formation::Alone }, None));
     };
-    let bad = |why: &dyn ToString| bad("initial-cluster", &text, why);
+    let refuse = |why: &str| bad("initial-cluster", &text, why);
     if join {
-        return Err(bad(
-            &"not possible with --join: a node either forms a new cluster or waits to be added to one",
-        ));
+        let why = "not possible with --join: a node either forms a new cluster or waits to be added to one";
+        return Err(refuse(why));
     }
-    let members = members(&text).map_err(|why| bad(&why))?;
+    let members = members(&text).map_err(|why| refuse(&why))?;
     let Some(mine) = members.get(&me).cloned() else {
-        return Err(bad(&format!("this node, --node-id {me}, is not in the list")));
+        return Err(refuse(&format!("this node, --node-id {me}, is not in the list")));
     };
+
+    // If each node of a list restored the data, each would lead a cluster of its own.
+    let first = text.split(',').flat_map(Address::parse_node).next();
+    if is_restore && first.is_none_or(|(node, _)| node != me) {
+        let why = "only the first node of this list restores the data; start this node on an \
+                   empty directory, and it receives the data from the first one";
+        return Err(refuse(why));
+    }
     let formation =
         if members.len() == 1 { Formation::Alone } else { Formation::Together(members) };
     Ok((formation, Some(mine)))
@@ -210,42 +214,18 @@ fn members(text: &str) -> Result<BTreeMap<NodeId, String>, String> {
     Ok(members)
 }
 
-/// Passes on the result of [`formation`] if a restore can use it. If each node of a list restored
-/// the data, each would lead a cluster of its own. So only the first one may.
-pub(super) fn check_restore(
-    s: &Values,
-    found: (Formation, Option<String>),
-) -> Result<(Formation, Option<String>), ConfigError> {
-    match &found.0 {
-        Formation::Alone => Ok(found),
-        Formation::Together(_) => {
-            let list = s.get(&INITIAL_CLUSTER);
-            let first = list.split(',').next().and_then(|first| Address::parse_node(first).ok());
-            if first.is_some_and(|(node, _)| node.0 == s.get(&NODE_ID)) {
-                return Ok(found);
-            }
-            let why = "only the first node of this list restores the data; start this node on an \
-                       empty directory, and it receives the data from the first one";
-            Err(bad("initial-cluster", &list, &why))
-        }
-        Formation::Join => {
-            let why = "a restore creates a single-node cluster; remove this setting and add members later with `beachctl member add`";
-            Err(bad("join", "true", &why))
-        }
-    }
-}
-
 /// The advertised address, or `None` for the listen address. `several` is true if the cluster has
 /// or will have other nodes.
 pub(super) fn advertised(
-    (setting, listen_setting): (&'static str, &'static str),
-    given: Option<String>,
+    s: &Values,
+    [key, listen_key]: [&Key<String>; 2],
     listed: Option<String>,
     listen: SocketAddr,
     several: bool,
 ) -> Result<Option<String>, ConfigError> {
-    if let Some(text) = given {
-        let address = Address::parse_remote(&text).map_err(|e| bad(setting, &text, &e))?;
+    let (setting, listen_setting) = (key.setting.name, listen_key.setting.name);
+    if let Some(text) = s.find(key) {
+        let address = Address::parse_remote(&text).map_err(|e| bad(setting, &text, e))?;
         return Ok(Some(address.to_string()));
     }
     if listed.is_none() && several && listen.ip().is_unspecified() {
@@ -279,13 +259,12 @@ pub(super) fn warnings(s: &Values) -> Vec<String> {
         }
     }
     for (setting, text) in own.into_iter().flat_map(each).chain(advertised) {
-        let Some(Address { host, port, .. }) =
-            Address::parse(&text).ok().filter(Address::lacks_brackets)
-        else {
-            continue;
-        };
-        warnings
-            .push(format!("--{setting} {text} is port {port} of {host}: write [{host}]:{port}"));
+        if let Ok(address @ Address { host, port, .. }) = Address::parse(&text)
+            && address.lacks_brackets()
+        {
+            let advice = format!("write [{host}]:{port}");
+            warnings.push(format!("--{setting} {text} is port {port} of {host}: {advice}"));
+        }
     }
     warnings
 }

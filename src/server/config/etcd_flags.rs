@@ -64,7 +64,7 @@ pub enum Invocation {
 }
 
 /// A command line of plain `beachd`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CommandLine {
     /// The words for [`Given::read`](crate::config::Given::read), the program first.
     pub words: Vec<OsString>,
@@ -75,7 +75,7 @@ pub struct CommandLine {
     /// The command takes only etcd's flags.
     pub(crate) is_etcd: bool,
     /// The values come from etcd's config file, which may contain any text.
-    pub has_config_file: bool,
+    has_config_file: bool,
     /// A value contains a control character, such as a line break.
     has_controls: bool,
 }
@@ -128,19 +128,12 @@ pub fn translate(
 
     let Some((own, of_etcd)) = split(&words) else {
         let warnings = variables_warning(variables).into_iter().collect();
-        return Invocation::Run(CommandLine {
-            words,
-            warnings,
-            ignored: Vec::new(),
-            is_etcd: false,
-            has_config_file: false,
-            has_controls: false,
-        });
+        return Invocation::Run(CommandLine { words, warnings, ..CommandLine::default() });
     };
     let mut flags =
         match Flags::read(of_etcd, variables.clone(), |path| config_file::load(disk, path)) {
             Reading::Flags(flags) => flags,
-            Reading::Help => return Invocation::Print(table::help()),
+            Reading::Help => return Invocation::Print(help(of_etcd)),
             Reading::Version => {
                 let own = beachdb_version::TEXT;
                 let variable = settings::ETCD_VERSION.setting.variable;
@@ -182,6 +175,16 @@ pub fn translate(
         has_config_file,
         has_controls,
     })
+}
+
+/// The help, wrapped to the terminal. For `-h`, it ends before the lists of flags.
+fn help(words: &[OsString]) -> String {
+    let mut text = table::help();
+    if words.iter().any(|word| word == "-h") {
+        text.truncate(text.find("Translated:").expect("it is the first list"));
+        text += "Run beachd etcd --help for the flags that are translated, ignored, or refused.";
+    }
+    clap::Command::new("etcd").help_template("{about}").about(text).render_help().to_string()
 }
 
 /// The warning about a `BEACHD_*` variable that a translated value replaces.

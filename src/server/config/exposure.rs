@@ -1,7 +1,7 @@
 //! On which addresses a port may listen without authentication.
 
 use super::settings::{ALLOW_HOSTS, INSECURE};
-use super::{Addresses, Config, ConfigError};
+use super::{Addresses, Config, ConfigError, bad};
 use crate::net::listeners::{Endpoint, Security};
 use crate::net::tls_config::{ClientPort, TlsFiles, TlsOptions};
 use beachdb_node::Logins;
@@ -54,22 +54,19 @@ pub(crate) fn open_ports(
     open
 }
 
-/// Refuses ports that other machines reach without TLS or a login, unless the operator allows them.
+/// Refuses ports that other machines reach without TLS or a login.
 pub(super) fn check_exposure(
-    insecure: bool,
     auth: Logins,
     tls: &TlsFiles,
     options: &TlsOptions,
     at: &Addresses,
 ) -> Result<(), ConfigError> {
-    match open_ports(auth, tls, options, at).first() {
-        Some((setting, at, what)) if !insecure => {
-            let why = format!(
-                "without authentication, every client or node that reaches this address could read and change all data; set \
-                 {what}, or use --insecure if the network is private"
-            );
-            Err(ConfigError::BadValue { setting, value: at.to_string(), why })
-        }
-        _ => Ok(()),
-    }
+    let Some(&(setting, at, what)) = open_ports(auth, tls, options, at).first() else {
+        return Ok(());
+    };
+    let why = format!(
+        "without authentication, every client or node that reaches this address could read and change all data; set \
+         {what}, or use --insecure if the network is private"
+    );
+    Err(bad(setting, at, why))
 }

@@ -12,21 +12,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The form of a value.
 #[derive(Clone, Copy, Debug)]
 pub enum Form {
     /// `true` or `false`.
     Switch,
-    /// Any text.
     Text,
     /// One of a few words, which the function knows.
     Choice(fn(&str) -> Result<(), String>),
     /// A path. `~` is the home directory.
     Path,
-    /// A number.
     Number,
-    /// A number of things in memory.
-    Count,
     /// `64MiB`; a bare number is bytes.
     Bytes,
     /// Bytes per second, or `off`, which is 0.
@@ -39,18 +34,13 @@ pub enum Form {
     Retention,
 }
 
-/// A value that was read.
+/// A value that was read. Sizes and rates are numbers, and choices are text.
 #[derive(Clone, Debug)]
 pub enum Value {
-    /// Of [`Form::Switch`].
     Switch(bool),
-    /// Of [`Form::Text`] and [`Form::Choice`].
     Text(String),
-    /// Of [`Form::Path`].
     Path(PathBuf),
-    /// Of [`Form::Number`], [`Form::Count`], [`Form::Bytes`], and [`Form::Rate`].
     Number(u64),
-    /// Of [`Form::Time`], [`Form::Threshold`], and [`Form::Retention`].
     Time(Duration),
 }
 
@@ -65,7 +55,7 @@ impl Form {
             Self::Text => Value::Text(text.into()),
             Self::Choice(check) => check(text).map(|()| Value::Text(text.into()))?,
             Self::Path => Value::Path(expand_home(text.into())?),
-            Self::Number | Self::Count => Value::Number(text.parse().map_err(why)?),
+            Self::Number => Value::Number(text.parse().map_err(why)?),
             Self::Rate if text == "off" => Value::Number(0),
             Self::Bytes | Self::Rate => Value::Number(parse_bytes(text).map_err(why)?),
             Self::Threshold if text == "off" => Value::Time(Duration::MAX),
@@ -91,7 +81,6 @@ impl Form {
         let text = match self {
             Self::Switch => read::<bool>(entry)?.to_string(),
             Self::Number => read::<u64>(entry)?.to_string(),
-            Self::Count => read::<usize>(entry)?.to_string(),
             Self::Path => read::<PathBuf>(entry)?.display().to_string(),
             Self::Bytes | Self::Rate => match read(entry) {
                 Ok(Size::Number(bytes)) => bytes.to_string(),

@@ -54,10 +54,7 @@ pub struct Problems(pub Vec<Problem>);
 
 impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, problem) in self.0.iter().enumerate() {
-            write!(f, "{}{problem}", if i > 0 { "\n" } else { "" })?;
-        }
-        Ok(())
+        f.write_str(&Vec::from_iter(self.0.iter().map(Problem::to_string)).join("\n"))
     }
 }
 
@@ -92,9 +89,6 @@ impl Given {
 
     /// Refuses to create a data directory while a variable is misspelled. The user may have meant
     /// another directory, or another cluster. A node with data still starts.
-    ///
-    /// # Errors
-    /// A sentence that names the variable.
     pub fn check_new_directory(&self, disk: &dyn Disk, config: &Config) -> Result<(), String> {
         let Some(variable) = self.ignored.iter().find(|it| it.is_misspelled) else { return Ok(()) };
         let dir = config.data_dir();
@@ -141,18 +135,12 @@ impl Given {
 
     /// Reads the file, puts everything together, and checks it. Resolves names, which may take
     /// long.
-    ///
-    /// # Errors
-    /// Every problem that was found.
     pub fn load(&self, disk: &dyn Disk) -> Result<Config, Problems> {
         self.load_with(disk, self.purpose, addresses::resolve)
     }
 
     /// Loads the settings again for a running daemon. The listen addresses change only with a
     /// restart, so no name is resolved, and these addresses are meaningless in the result.
-    ///
-    /// # Errors
-    /// As [`Given::load`].
     pub(crate) fn load_again(&self, disk: &dyn Disk) -> Result<Config, Problems> {
         const SOMEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
         self.load_with(disk, Purpose::Run, |at| Ok(at.text.parse().unwrap_or(SOMEWHERE)))
@@ -197,8 +185,8 @@ impl Given {
         let member = match self.member(disk, &settings, purpose) {
             Ok(member) => member,
             Err(why) => {
-                problems
-                    .push(Problem { origin: Origin::Default, error: ConfigError::BadForm(why) });
+                let error = ConfigError::BadForm(why);
+                problems.push(Problem { origin: Origin::Default, error });
                 return Err(Problems(problems));
             }
         };
@@ -223,7 +211,7 @@ impl Given {
         }
         if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
             config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
-            let lacks_name = settings.origin(CLUSTER_ID.setting.name) == Origin::Default;
+            let lacks_name = !settings.is_given(&CLUSTER_ID);
             if lacks_name && !is_file(disk, from) && !beachdb_archive::chain::is_archive(disk, from)
             {
                 let problem = match disk.exists(from) {
@@ -289,10 +277,8 @@ fn read_file(path: &Path, disk: &dyn Disk, problems: &mut Vec<Problem>) -> Value
             let found = error.span().and_then(|span| text[span.start..].chars().next());
             let why = match found.filter(|found| !found.is_ascii()) {
                 Some(found) if !advice(found).is_empty() => {
-                    format!(
-                        "{} is not part of TOML; use the ASCII character",
-                        show_character(found)
-                    )
+                    let found = show_character(found);
+                    format!("{found} is not part of TOML; use the ASCII character")
                 }
                 _ => error.message().replace('\n', ", "),
             };

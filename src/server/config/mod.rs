@@ -34,7 +34,6 @@ mod values;
 
 pub(crate) use addresses::Addresses;
 pub use given::{Given, Problem, Problems};
-pub use settings::manual;
 pub use show::{ShowArgs, ShowError, check_config, print_config};
 pub use values::{Origin, Shown, Values};
 
@@ -156,14 +155,13 @@ pub enum ConfigError {
     },
 }
 
-/// Collects all problems, so that they are reported together.
-struct Checks(Vec<ConfigError>);
+fn bad(setting: &'static str, value: impl ToString, why: impl ToString) -> ConfigError {
+    ConfigError::BadValue { setting, value: value.to_string(), why: why.to_string() }
+}
 
-impl Checks {
-    /// The value; `None` after an error.
-    fn take<T>(&mut self, result: Result<T, ConfigError>) -> Option<T> {
-        result.map_err(|e| self.0.push(e)).ok()
-    }
+/// Returns the value, or adds the error to the others, so that all are reported together.
+fn collect<T>(errors: &mut Vec<ConfigError>, result: Result<T, ConfigError>) -> Option<T> {
+    result.map_err(|e| errors.push(e)).ok()
 }
 
 impl Config {
@@ -186,42 +184,36 @@ impl Config {
         // The identity comes first among the problems, then the addresses, the timing, and the
         // rest.
         let is_timing = |name: &str| ["heartbeat", "election-timeout"].contains(&name);
-        let mut checks = Checks(s.errors(|name| name == "node-id"));
-        let formation = addresses::formation(s);
-        let formation = checks.take(match purpose {
-            Purpose::Run => formation,
-            Purpose::Restore | Purpose::RestoreOnly => {
-                formation.and_then(|found| addresses::check_restore(s, found))
-            }
-        });
+        let mut errors = s.errors(|name| name == "node-id");
+        let formation = collect(&mut errors, addresses::formation(s, purpose));
         let texts = [&LISTEN, &PEER_LISTEN, &HTTP].map(|key| (key.setting.name, s.get(key)));
         let [client, peer, http] = texts.each_ref().map(|(name, text)| (*name, text.as_str()));
         if purpose != Purpose::RestoreOnly {
-            checks.0.extend(addresses::check_apart([client, peer, http]).err());
+            errors.extend(addresses::check_apart([client, peer, http]).err());
         }
-        let [listen_urls, http_urls] = [&LISTEN_URLS, &HTTP_URLS]
-            .map(|key| checks.take(addresses::endpoints(s, key, resolve)).unwrap_or_default());
+        let [listen_urls, http_urls] = [&LISTEN_URLS, &HTTP_URLS].map(|key| {
+            collect(&mut errors, addresses::endpoints(s, key, resolve)).unwrap_or_default()
+        });
         let listen = match client {
             (_, "off") if !listen_urls.is_empty() => Some(Vec::new()),
-            port => checks.take(addresses::listens(port, resolve)),
+            port => collect(&mut errors, addresses::listens(port, resolve)),
         };
-        let peer_listen = checks.take(addresses::listens(peer, resolve));
+        let peer_listen = collect(&mut errors, addresses::listens(peer, resolve));
         let http = match http {
             (_, "off") => Some(Vec::new()),
-            port => checks.take(addresses::listens(port, resolve)),
+            port => collect(&mut errors, addresses::listens(port, resolve)),
         };
-        let tls = checks.take(tls::read(s));
-        checks.0.extend(s.errors(is_timing));
+        let tls = collect(&mut errors, tls::read(s));
+        errors.extend(s.errors(is_timing));
         let election_timeout = s.get(&ELECTION_TIMEOUT);
         if election_timeout < 4 * heartbeat {
+            let heartbeat = show_duration(heartbeat);
             let why = format!(
-                "too short, expected at least four times --heartbeat, which is {}",
-                show_duration(heartbeat)
+                "too short, expected at least four times --heartbeat, which is {heartbeat}"
             );
-            let value = show_duration(election_timeout);
-            checks.0.push(ConfigError::BadValue { setting: "election-timeout", value, why });
+            errors.push(bad("election-timeout", show_duration(election_timeout), why));
         }
-        checks.0.extend(s.errors(|name| name != "node-id" && !is_timing(name)));
+        errors.extend(s.errors(|name| name != "node-id" && !is_timing(name)));
         // The advertised addresses follow from these.
         let (
             Some((formation, listed)),
@@ -231,7 +223,7 @@ impl Config {
             Some((tls, tls_options)),
         ) = (formation, listen, peer_listen, http, tls)
         else {
-            return Err(checks.0);
+            return Err(errors);
         };
         let at = Addresses {
             listen,
@@ -243,25 +235,17 @@ impl Config {
         };
         let (listen, peer_listen) = (at.first_for_clients(), at.peer[0]);
         let several = formation != Formation::Alone;
-        let client = ("advertise", "listen");
-        let given = s.find(&ADVERTISE);
-        let advertise = checks.take(addresses::advertised(client, given, None, listen, several));
-        let peer = ("advertise-peer", "peer-listen");
-        let given = s.find(&ADVERTISE_PEER);
-        let advertise_peer = addresses::advertised(peer, given, listed, peer_listen, several);
-        let advertise_peer = checks.take(advertise_peer);
-        if purpose != Purpose::RestoreOnly {
-            let insecure = s.get(&INSECURE);
-            let auth = s.get(&AUTH);
-            checks
-                .0
-                .extend(exposure::check_exposure(insecure, auth, &tls, &tls_options, &at).err());
+        let advertise = addresses::advertised(s, [&ADVERTISE, &LISTEN], None, listen, several);
+        let advertise = collect(&mut errors, advertise).flatten();
+        let keys = [&ADVERTISE_PEER, &PEER_LISTEN];
+        let advertise_peer = addresses::advertised(s, keys, listed, peer_listen, several);
+        let advertise_peer = collect(&mut errors, advertise_peer).flatten();
+        if purpose != Purpose::RestoreOnly && !s.get(&INSECURE) {
+            errors.extend(exposure::check_exposure(s.get(&AUTH), &tls, &tls_options, &at).err());
         }
-        let (Some(advertise), Some(advertise_peer), true) =
-            (advertise, advertise_peer, checks.0.is_empty())
-        else {
-            return Err(checks.0);
-        };
+        if !errors.is_empty() {
+            return Err(errors);
+        }
         s.set_default(&ADVERTISE_PEER, advertise_peer.clone().map(Value::Text));
         if tls.peer.is_none() {
             s.set_default(&PEER_TLS_NAME, None);
@@ -323,24 +307,8 @@ impl Config {
         self.has_etcd_flags
     }
 
-    /// Whether the settings are those of `beachd restore`.
-    pub(crate) fn is_for_restore(&self) -> bool {
-        self.purpose != Purpose::Run
-    }
-
     pub(crate) const fn forces_new_cluster(&self) -> bool {
         self.forces_new_cluster
-    }
-
-    /// Whether etcd's flags name no peer address for a member, so that this one is only a guess.
-    pub(crate) fn guesses_peer_address(&self) -> bool {
-        self.has_etcd_flags && self.settings.origin(ADVERTISE_PEER.setting.name) == Origin::Default
-    }
-
-    /// Whether the operator has chosen an address at which other nodes reach this one.
-    pub(crate) fn has_peer_address(&self) -> bool {
-        let is_given = self.settings.origin(settings::PEER_LISTEN.setting.name) != Origin::Default;
-        self.advertise_peer.is_some() || is_given && self.peer_listen.port() != 0
     }
 
     /// What the settings say about the cluster of this node.
@@ -404,11 +372,6 @@ impl Config {
             Some((name.to_owned(), value))
         });
         serde_json::Value::Object(each.collect())
-    }
-
-    /// Takes over the settings of `fresh` that can change while the daemon runs, and no others.
-    pub(crate) fn adopt_live(&mut self, fresh: &Self) {
-        self.settings.adopt(&fresh.settings, true);
     }
 
     /// Takes over the settings of `fresh` that depend on the data directory, and no others.

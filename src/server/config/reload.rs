@@ -133,7 +133,7 @@ impl Reloader {
             log::info!("reload: nothing to change now");
             return false;
         }
-        self.config.adopt_live(&fresh);
+        self.config.settings.adopt(&fresh.settings, true);
         self.logging.set_filter(&self.config.log());
         let fields = changed.join(" ");
         log::info!("reload: changed {fields}");

@@ -2,15 +2,15 @@
 //! [`Config::get`](super::Config::get).
 //!
 //! A row defines the flag and its help, the environment variable, the key in the config file, and
-//! the check of the value. It also determines whether SIGHUP changes the setting. `print-config`,
-//! STATUS, and `docs/configuration.md` are generated from the rows.
+//! the check of the value. It also determines whether SIGHUP changes the setting. `print-config`
+//! and STATUS are generated from the rows.
 //!
-//! If SIGHUP changes a setting, `event_loop/reloading.rs` must apply the new value, and the help of
-//! `--config` must list the setting.
+//! If SIGHUP changes a setting, `event_loop/reloading.rs` must apply the new value, and
+//! `beachd --help` must list the setting.
 
 use super::ConfigError;
 use super::form::Form::{
-    Bytes, Choice, Count, Number, Path, Rate, Retention, Switch, Text, Threshold, Time,
+    Bytes, Choice, Number, Path, Rate, Retention, Switch, Text, Threshold, Time,
 };
 use super::form::{Form, Value};
 use crate::net::tls_config::PEER_NAME;
@@ -39,18 +39,15 @@ const MIN_SNAPSHOT_RATE: u64 = 64 << 10;
 pub struct Setting {
     /// Its name in the config file, and with two dashes its flag.
     pub name: &'static str,
-    /// Its environment variable.
     pub variable: &'static str,
-    /// How its value is written.
     pub form: Form,
-    /// What the help shows in the place of a value; for a switch, the name.
+    /// What the help shows in the place of a value.
     metavar: &'static str,
     /// The smallest and the largest number, or time in milliseconds, and their description for
     /// errors.
     range: (u64, u64, &'static str),
     /// Refuses text with a reason.
     check: fn(&str) -> Result<(), String>,
-    /// Its value if none is given.
     pub default: DefaultValue,
     /// SIGHUP changes it. The others need a restart.
     pub is_live: bool,
@@ -58,15 +55,11 @@ pub struct Setting {
     heading: Option<&'static str>,
     /// Its help, without the default.
     help: &'static str,
-    /// Its description in `docs/configuration.md`, where that is not the first sentence of the
-    /// help.
-    manual: &'static str,
 }
 
 /// The value of a setting if none is given.
 #[derive(Clone, Copy, Debug)]
 pub enum DefaultValue {
-    /// There is none.
     Unset,
     /// Always this one, written as in the config file.
     Fixed(&'static str),
@@ -78,7 +71,6 @@ use DefaultValue::{Computed, Fixed, Unset};
 /// A setting whose value is read as a `T`.
 #[derive(Debug)]
 pub struct Key<T> {
-    /// Its row.
     pub setting: Setting,
     value: PhantomData<T>,
 }
@@ -106,15 +98,15 @@ const GENERAL: Setting = Setting {
     is_live: false,
     heading: None,
     help: "",
-    manual: "",
 };
 const SECURITY: Setting = Setting { heading: Some("Security"), ..GENERAL };
 const FILE: Setting = Setting { form: Path, metavar: "FILE", ..SECURITY };
 const OF_ETCD: Setting = Setting { heading: Some("Mainly for deployments of etcd"), ..GENERAL };
 const ETCD_FILE: Setting = Setting { form: Path, metavar: "FILE", ..OF_ETCD };
 const ETCD_LIST: Setting = Setting { metavar: "NAME,...", ..OF_ETCD };
-const ETCD_SWITCH: Setting =
-    Setting { form: Switch, metavar: "BOOL", default: Fixed("false"), ..OF_ETCD };
+const SWITCH: Setting =
+    Setting { form: Switch, metavar: "BOOL", default: Fixed("false"), ..GENERAL };
+const ETCD_SWITCH: Setting = Setting { heading: OF_ETCD.heading, ..SWITCH };
 const TLS_VERSION: Setting =
     Setting { metavar: "TLS1.2|TLS1.3", check: check_tls_version, ..OF_ETCD };
 const TUNING: Setting = Setting { heading: Some("Tuning"), ..GENERAL };
@@ -131,7 +123,7 @@ settings! {
     DATA_DIR: PathBuf = { name: "data-dir", form: Path, metavar: "DIR", default: Fixed("./beachd-data"),
         help: "Data directory; created if it does not exist", ..GENERAL }
     LISTEN: String = { name: "listen", default: Fixed("127.0.0.1:7400"),
-        help: "Addresses for clients, separated by commas; port 0 lets the system choose one", ..GENERAL }
+        help: "Addresses for clients, separated by commas; the first is advertised. Port 0 lets the system choose one", ..GENERAL }
     PEER_LISTEN: String = { name: "peer-listen", default: Fixed("127.0.0.1:7401"), help: "Addresses for other nodes", ..GENERAL }
     HTTP: String = { name: "http", metavar: "HOST:PORT|off", default: Fixed("127.0.0.1:7402"),
         help: "Addresses for the live page, /healthz, /readyz, /status, and /metrics, or `off`", ..GENERAL }
@@ -143,83 +135,64 @@ settings! {
         help: "Name of the cluster, the same on all nodes; cannot be changed once the data directory exists", ..GENERAL }
     INITIAL_CLUSTER: String = { name: "initial-cluster", metavar: "1=HOST:PEERPORT,...", default: Computed("this node alone"),
         help: "Members of a new cluster, including this node; the same on all nodes. If the data directory already belongs to a cluster, \
-               the list only provides additional addresses for members that cannot be reached",
-        manual: "Members of a new cluster with their peer addresses, the same on all nodes: `1=HOST:PORT,2=…`", ..GENERAL }
-    JOIN: bool = { name: "join", form: Switch, metavar: "JOIN", default: Fixed("false"),
-        help: "Wait until beachctl init forms a new cluster with this node, or beachctl member add adds it to a running one",
-        manual: "Wait until `beachctl init` forms a new cluster with this node, or `beachctl member add` adds it to a running one", ..GENERAL }
+               the list only provides additional addresses for members that cannot be reached", ..GENERAL }
+    JOIN: bool = { name: "join",
+        help: "Wait until beachctl init forms a new cluster with this node, or beachctl member add adds it to a running one", ..SWITCH }
     REVISION_JUMP: u64 = { name: "revision-jump", form: Number, metavar: "COUNT",
         range: (NewHistory::FIXED_JUMPS.0, NewHistory::FIXED_JUMPS.1, "4096 to 1099511627776"),
         help: "Number of revisions that a restore or a forced start skips, instead of a jump to a revision that follows the time of day; \
-               for programs that keep revisions in 32 bits. It must exceed the number of lost writes",
-        manual: "[Number of revisions](backup-and-recovery.md#a-fixed-jump) that a restore or a forced start skips, instead of a jump to the revision clock",
-        ..GENERAL }
-    EXPECT_ARCHIVE: bool = { name: "expect-archive", form: Switch, metavar: "EXPECT_ARCHIVE", default: Fixed("false"), is_live: true,
-        help: "Report a missing or lagging beachctl backup --follow, and keep the log for it while it is stopped. Set it on all voters",
-        manual: "Report a missing or lagging [archiver](archives.md), and keep the log for it while it is stopped", ..GENERAL }
-    STANDBY: bool = { name: "standby", form: Switch, metavar: "STANDBY", default: Fixed("false"), is_live: true,
-        help: "Mark this learner as the standby of a second site: doctor reports its lag, and does not advise promoting it",
-        manual: "Mark this learner as the [standby](backup-and-recovery.md#a-standby-at-a-second-site) of a second site", ..GENERAL }
+               for programs that keep revisions in 32 bits. It must exceed the number of lost writes", ..GENERAL }
+    EXPECT_ARCHIVE: bool = { name: "expect-archive", is_live: true,
+        help: "Report a missing or lagging beachctl backup --follow, and keep the log for it while it is stopped. Set it on all voters", ..SWITCH }
+    STANDBY: bool = { name: "standby", is_live: true,
+        help: "Mark this learner as the standby of a second site: doctor reports its lag, and does not advise promoting it", ..SWITCH }
     ADVERTISE: String = { name: "advertise", default: Computed("--listen"), help: "Address that clients are redirected to", ..GENERAL }
     ADVERTISE_PEER: String = { name: "advertise-peer", default: Computed("this node's address in --initial-cluster, or --peer-listen"),
         help: "Address that other nodes connect to", ..GENERAL }
     LOG: String = { name: "log", metavar: "LEVEL", check: check_log_filter, default: Fixed("info"), is_live: true,
-        help: "Level of the log on stderr: off, error, warn, info, debug, trace, or module=level,...",
-        manual: "Level of the log on stderr: `off`, `error`, `warn`, `info`, `debug`, `trace`, or `module=level,…`", ..GENERAL }
+        help: "Level of the log on stderr: off, error, warn, info, debug, trace, or module=level,...", ..GENERAL }
 
     TLS_CERT: PathBuf = { name: "tls-cert",
         help: "Use TLS for clients, with the certificate chain in this PEM file. If the certificate has an extendedKeyUsage, it must \
-               include serverAuth. All certificates and keys are reloaded when their files change",
-        manual: "Use [TLS for clients](security.md), with the certificate chain in this PEM file", ..FILE }
+               include serverAuth. All certificates and keys are reloaded when their files change", ..FILE }
     TLS_KEY: PathBuf = { name: "tls-key", help: "Private key of --tls-cert", ..FILE }
     TLS_CLIENT_CA: PathBuf = { name: "tls-client-ca",
         help: "Accept only clients with a certificate from a certificate authority (CA) in this PEM file", ..FILE }
     TLS_CLIENT_CRL: PathBuf = { name: "tls-client-crl",
-        help: "Refuse revoked client certificates. This PEM or DER file contains one revocation list (CRL) from each CA that issues them",
-        manual: "Refuse [revoked client certificates](security.md#certificates). This PEM or DER file contains the revocation lists", ..FILE }
+        help: "Refuse revoked client certificates. This PEM or DER file contains one revocation list (CRL) from each CA that issues them", ..FILE }
     PEER_TLS_CERT: PathBuf = { name: "peer-tls-cert",
         help: "Use TLS between nodes, with the certificate chain in this PEM file. Either all nodes use TLS, or none do. If the \
-               certificate has an extendedKeyUsage, it must include serverAuth and clientAuth, because each node is both server and client",
-        manual: "Use [TLS between nodes](security.md), with the certificate chain in this PEM file. Either all nodes use TLS, or none do",
-        ..FILE }
+               certificate has an extendedKeyUsage, it must include serverAuth and clientAuth, because each node is both server and client", ..FILE }
     PEER_TLS_KEY: PathBuf = { name: "peer-tls-key", help: "Private key of --peer-tls-cert", ..FILE }
     PEER_TLS_CA: PathBuf = { name: "peer-tls-ca", help: "PEM file with the certificate authorities (CAs) of the nodes' certificates", ..FILE }
     PEER_TLS_NAME: String = { name: "peer-tls-name", metavar: "NAME", default: Fixed(PEER_NAME),
         help: "DNS name that the certificates of all nodes must contain, regardless of their addresses. With `*`, a \
-               certificate must contain the host at which its node is dialed",
-        manual: "DNS name that the certificates of all nodes must contain, or `*` for [a certificate for each host](security.md#certificates)",
-        ..SECURITY }
-    INSECURE: bool = { name: "insecure", form: Switch, metavar: "INSECURE", default: Fixed("false"),
+               certificate must contain the host at which its node is dialed", ..SECURITY }
+    INSECURE: bool = { name: "insecure", form: Switch, metavar: "BOOL", default: Fixed("false"),
         help: "Allow connections from other machines without authentication", ..SECURITY }
     ALLOW_HOSTS: String = { name: "allow-hosts", metavar: "NAME,...",
         help: "Further host names for the live page, and for etcd's JSON calls without TLS or logins. --insecure allows all names", ..SECURITY }
     AUTH: Logins = { name: "auth", form: Choice(|name| name.parse::<Logins>().map(drop)), metavar: "cluster|on|off",
         default: Fixed("cluster"),
         help: "When clients must log in: always (`on`), never (`off`), or as set with beachctl auth (`cluster`). Use `off` to regain \
-               access after the last admin's token is lost",
-        manual: "When clients must log in: always (`on`), never (`off`), or as set with `beachctl auth` (`cluster`)", ..SECURITY }
+               access after the last admin's token is lost", ..SECURITY }
     AUDIT_LOG: String = { name: "audit-log", metavar: "FILE|stdout",
         help: "Write a JSON line for each delete, administrative action, login, and refused access to this file, or to `stdout`. SIGHUP \
-               reopens the file",
-        manual: "Write [a line for each delete, administrative action, login, and refused access](security.md#the-audit-file) to this file, or to `stdout`",
-        ..SECURITY }
-    AUDIT_LOG_PUTS: bool = { name: "audit-log-puts", form: Switch, metavar: "AUDIT_LOG_PUTS", default: Fixed("false"),
+               reopens the file", ..SECURITY }
+    AUDIT_LOG_PUTS: bool = { name: "audit-log-puts", form: Switch, metavar: "BOOL", default: Fixed("false"),
         help: "Also write a line to --audit-log for each put, with its key but not its value", ..SECURITY }
     AUDIT_LOG_SIZE: u64 = { name: "audit-log-size", form: Bytes, metavar: "SIZE", range: (1 << 20, 1 << 50, "1MiB or more"),
         default: Fixed("100MiB"),
         help: "Size at which the file of --audit-log is renamed to `FILE.1`, which replaces the previous one", ..SECURITY }
 
-    MAX_CONNECTIONS: usize = { name: "max-connections", form: Count, metavar: "N", range: (1, 1_000_000, "1 to 1000000"),
+    MAX_CONNECTIONS: usize = { name: "max-connections", form: Number, metavar: "N", range: (1, 1_000_000, "1 to 1000000"),
         default: Fixed("10000"), is_live: true,
-        help: "Maximum number of client connections; the next one replaces an idle one or is refused with TOO_MANY_CONNECTIONS",
-        manual: "Maximum number of client connections; the next one replaces an idle one or is refused", ..TUNING }
+        help: "Maximum number of client connections; the next one replaces an idle one or is refused with TOO_MANY_CONNECTIONS", ..TUNING }
     IDLE_TIMEOUT: Duration = { name: "idle-timeout", default: Fixed("10m"),
         help: "Close a connection that has been idle for this long", ..TIMEOUT }
     FRAME_TIMEOUT: Duration = { name: "frame-timeout", default: Fixed("30s"),
         help: "Time for a client to send a request, counted from the first byte, plus a second for each 64 KiB received. The server \
-               disconnects a client that takes longer, or that does not read any of its replies for this long",
-        manual: "Maximum time for a client to send a request, plus 1 s for each 64 KiB. A client that reads none of its replies for this \
-                 long is also disconnected", ..TIMEOUT }
+               disconnects a client that takes longer, or that does not read any of its replies for this long", ..TIMEOUT }
     KEEPALIVE_INTERVAL: Duration = { name: "keepalive-interval", range: (1_000, 3_600_000, "1s to 1h"), default: Fixed("15s"),
         help: "Send TCP keepalive probes to a client that has been silent for this long; a change applies to new connections", ..TIMEOUT }
     KEEPALIVE_TIMEOUT: Duration = { name: "keepalive-timeout", range: (3_000, 3_600_000, "3s to 1h"), default: Fixed("15s"),
@@ -230,22 +203,20 @@ settings! {
         help: "Interval between two heartbeats from the leader to a follower; the same on all nodes", ..TIME }
     ELECTION_TIMEOUT: Duration = { name: "election-timeout", range: (50, 60_000, "50ms to 1m"), default: Fixed("1s"),
         help: "How long a node waits for a heartbeat before it starts an election (randomized up to twice this time); at least four times \
-               --heartbeat. Use the same value on all nodes, except on a tie-breaker: a voter with at least twice the timeout of the \
+               --heartbeat. Use the same value on all nodes, unless one should not lead: a voter with at least twice the timeout of the \
                others leads only if no other voter can", ..TIME }
-    LEASE_READS: bool = { name: "lease-reads", form: Switch, metavar: "LEASE_READS", default: Fixed("false"),
+    LEASE_READS: bool = { name: "lease-reads", form: Switch, metavar: "BOOL", default: Fixed("false"),
         help: "Let the leader answer reads without asking the other nodes. It does so only while all nodes are connected and have this \
                setting and the same --election-timeout. To change one of these settings, restart the nodes one by one. No node's clock may run \
-               more than 20 % faster than another's. If a virtual machine's clock stops while the machine is paused or migrated, reads may miss writes",
-        manual: "Let the leader answer reads without asking the other nodes. See [its conditions](guarantees.md#reads)", ..TUNING }
-    MOVE_LEADER: bool = { name: "move-leader", form: Switch, metavar: "MOVE_LEADER", default: Fixed("true"),
-        help: "Move the leadership to a better connected voter, at most once a minute. If false, this node neither begins nor receives such a move",
+               more than 20 % faster than another's. If a virtual machine's clock stops while the machine is paused or migrated, reads may miss writes", ..TUNING }
+    MOVE_LEADER: bool = { name: "move-leader", form: Switch, metavar: "BOOL", default: Fixed("true"),
+        help: "Transfer leadership to a better connected voter, at most once a minute. If false, this node neither begins nor receives such a move",
         ..TUNING }
-    IO_URING: bool = { name: "io-uring", form: Switch, metavar: "IO_URING", default: Fixed("true"),
+    IO_URING: bool = { name: "io-uring", form: Switch, metavar: "BOOL", default: Fixed("true"),
         help: "Receive from many clients, and send to them, with one system call, if the kernel allows it. Connections with TLS do not use this",
         ..TUNING }
     MEMORY: u64 = { name: "memory", range: (32 << 20, 1 << 50, "32MiB or more"), default: Computed("the memory of the machine or cgroup"),
-        help: "Memory of this node, from which it derives the sizes that are not set; beachd check-config prints them",
-        manual: "Memory of this node, from which it [derives its sizes](sizing.md#two-numbers)", ..SIZE }
+        help: "Memory of this node, from which it derives the sizes that are not set; beachd check-config prints them", ..SIZE }
     MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (MIN_MEMTABLE_BYTES, 2 << 30, "1MiB to 2GiB"),
         default: Computed("1/32 of the memory or of the volume, whichever is less; at most 64MiB"),
         help: "Size at which recent writes are flushed from memory to an sstable", ..SIZE }
@@ -255,11 +226,9 @@ settings! {
     HISTORY: Duration = { name: "history", form: Retention, metavar: "TIME|auto", default: Fixed("auto"),
         range: (0, 365 * 86_400_000, "0s to a year, or auto"), is_live: true,
         help: "How long the cluster keeps overwritten and deleted values for watches and historical reads; 0s for as short as possible. \
-               With auto, they stay until a client compacts them, or until they exceed 2GiB or a tenth of the disk and are older than ten \
-               minutes or take half of the free space. The leader's value counts",
-        manual: "How long the cluster keeps [old values](concepts.md#data). The leader's value counts",
-        ..TIME }
-    REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("about half of the memory, at most 2GiB"),
+               With auto, they stay until a client trims them, or until they exceed 2GiB or a tenth of the disk and are older than ten \
+               minutes or take half of the free space. The leader's value counts", ..TIME }
+    REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("at most half of the memory, and at most 2GiB"),
         range: (limits::LEAST_REQUEST_MEMORY_BYTES, 64 << 30, "32MiB to 64GiB"),
         help: "Memory for the requests and replies of all clients together, 32MiB to 64GiB; each region uses at most 2GiB of it, and a smaller value admits fewer requests at once",
         ..SIZE }
@@ -274,8 +243,7 @@ settings! {
         help: "Maximum rate at which a leader sends snapshots to all nodes together, in bytes per second, at least 64KiB; `off` for no \
                limit. Log entries and heartbeats use other connections and are not limited", ..TUNING }
     SLOW_LOG: Duration = { name: "slow-log", default: Fixed("100ms"),
-        help: "Record requests that take at least this long, with the cause of each delay (beachctl slowlog); `off` disables this",
-        manual: "Record requests that take at least this long, for `beachctl slowlog`; `off` disables this", ..THRESHOLD }
+        help: "Record requests that take at least this long, with the cause of each delay (beachctl slowlog); `off` disables this", ..THRESHOLD }
     P99_BOUND: Duration = { name: "p99-bound", default: Fixed("1s"),
         help: "If more than 1 % of the requests take longer than this, write the node's last events to a file in the data directory, at \
                most once every ten minutes; `off` disables this", ..THRESHOLD }
@@ -285,8 +253,7 @@ settings! {
     HTTP_URLS: String = { name: "http-urls", metavar: "URL,...",
         help: "Further sockets for the pages of --http, with the same schemes and the TLS settings for clients", ..OF_ETCD }
     RAFT_DIR: PathBuf = { name: "raft-dir", metavar: "DIR",
-        help: "Keep the Raft log of the first region in this directory, for example on another disk",
-        manual: "Keep the Raft log of the first region in [another directory](#a-separate-disk-for-the-log)", ..ETCD_FILE }
+        help: "Keep the Raft log of the first region in this directory, for example on another disk", ..ETCD_FILE }
     LOG_OUTPUTS: String = { name: "log-outputs", metavar: "stderr|stdout|FILE,...", default: Fixed("stderr"),
         help: "Destinations of the lines of --log, separated by commas: stderr, stdout, or files", ..OF_ETCD }
     TLS_MIN_VERSION: String = { name: "tls-min-version", default: Fixed("TLS1.2"), help: "Oldest TLS version for clients", ..TLS_VERSION }
@@ -314,7 +281,7 @@ settings! {
         help: "Without --peer-tls-cert, encrypt the links between nodes, but authenticate no node", ..ETCD_SWITCH }
     ETCD_MAX_REQUEST_SIZE: u64 = { name: "etcd-max-request-size", form: Bytes, metavar: "SIZE", range: (1, u64::MAX, "1 or more"),
         help: "Refuse larger writes in etcd's API; this cannot raise a limit", ..OF_ETCD }
-    ETCD_MAX_TXN_OPS: usize = { name: "etcd-max-txn-ops", form: Count, metavar: "N", range: (1, u64::MAX, "1 or more"),
+    ETCD_MAX_TXN_OPS: usize = { name: "etcd-max-txn-ops", form: Number, metavar: "N", range: (1, u64::MAX, "1 or more"),
         help: "Maximum operations per transaction in etcd's API, instead of 128; a higher value also applies to BeachDB's protocol, so set it on all nodes", ..OF_ETCD }
     ETCD_VERSION: String = { name: "etcd-version", metavar: "VERSION", default: Fixed(beachdb_etcd::ETCD_VERSION),
         check: |text| text.parse::<beachdb_etcd::Version>().map(drop),
@@ -330,9 +297,6 @@ pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Checks a filter: a comma-separated list of `LEVEL` or `MODULE=LEVEL`. Empty parts are ignored.
-///
-/// # Errors
-/// What is wrong with it, in words.
 pub(super) fn check_log_filter(filter: &str) -> Result<(), String> {
     for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let level = part.rsplit_once('=').map_or(part, |(_, level)| level);
@@ -397,6 +361,8 @@ impl Setting {
         };
         let argument = Arg::new(self.name).long(self.name).env(self.variable).help(help);
         let argument = argument.help_heading(self.heading).value_name(self.metavar);
+        // `-h` of a command that takes all settings must fit on one screen.
+        let argument = argument.hide_short_help(self.name != DATA_DIR.setting.name);
         let argument = argument.value_parser(self.form.parser());
         match self.form {
             // The flag alone means `true`.
@@ -405,31 +371,4 @@ impl Setting {
             _ => argument,
         }
     }
-}
-
-/// The table of settings in `docs/configuration.md`.
-#[must_use]
-pub fn manual() -> String {
-    // Flags and paths in the help become `code` in the table, and a flag loses its dashes.
-    let code = |word: &str| match word.trim_end_matches(',') {
-        name if name.starts_with(['-', '/']) => {
-            format!("`{}`{}", name.trim_start_matches('-'), &word[name.len()..])
-        }
-        _ => word.to_owned(),
-    };
-    let markdown = |help: &str| help.split(' ').map(code).collect::<Vec<_>>().join(" ");
-    let rows = ALL.iter().map(|setting| {
-        let live = if setting.is_live { " ↻" } else { "" };
-        let default = match setting.default {
-            Unset => "none".into(),
-            Fixed(value) => format!("`{value}`"),
-            Computed(text) => markdown(text),
-        };
-        let text = match setting.manual {
-            "" => markdown(setting.help.split(". ").next().unwrap_or_default()),
-            text => text.to_owned(),
-        };
-        format!("| `{}`{live} | {default} | {text} |\n", setting.name)
-    });
-    format!("| Setting | Default | Meaning |\n|---|---|---|\n{}", rows.collect::<String>())
 }

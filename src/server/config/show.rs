@@ -8,8 +8,7 @@ use crate::config::process::raise_descriptor_limit;
 use crate::config::sizes::Resources;
 use crate::net::tls_config::TlsFiles;
 use beachdb_env::Disk;
-use beachdb_env::os::path_parser;
-use beachdb_env::os::wall_clock;
+use beachdb_env::os::{path_parser, wall_clock};
 use beachdb_tls::TlsError;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -22,7 +21,7 @@ pub struct ShowArgs {
     #[arg(long, env = "BEACHD_CONFIG", value_name = "FILE", value_parser = path_parser())]
     pub config: Option<PathBuf>,
     /// Print one JSON document; print-config:
-    /// {"settings":[{"name","value","origin","file"?,"line"?,"variable"?,"flag"?}]}
+    /// {"settings":[{"name", "value", "origin", "file"?, "line"?, "variable"?, "flag"?}]}
     #[arg(long)]
     pub json: bool,
     /// The settings.
@@ -43,9 +42,6 @@ pub enum ShowError {
 
 /// Reports that the settings can be used, the certificates included. Returns the warnings, one
 /// sentence each.
-///
-/// # Errors
-/// Everything that is wrong with them.
 pub fn check_config(
     given: &Given,
     json: bool,
@@ -119,9 +115,6 @@ fn check_certificates(
 
 /// Prints every setting with its value and origin: as TOML that is a config file, or as JSON.
 /// Returns the warnings.
-///
-/// # Errors
-/// Everything that is wrong with them.
 pub fn print_config(
     given: &Given,
     json: bool,

@@ -42,7 +42,8 @@ pub(crate) use directory::{Directory, FORCED_MARK};
 pub(crate) use etcd_member::MemberSettings;
 pub(crate) use import_record::Record;
 
-use super::{Advertised, Config, Formation, settings};
+use super::settings::{self, ADVERTISE_PEER, PEER_LISTEN};
+use super::{Advertised, Config, Formation, Purpose};
 use crate::etcd_dir::BelongsToEtcd;
 use crate::nanos;
 use crate::peers::LISTEN_NS;
@@ -177,7 +178,7 @@ impl StartPlan {
 pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd> {
     let at = config.advertised(&config.addresses());
     let directory = Directory::read(disk, config.values());
-    match StartPlan::new(config, &at, config.is_for_restore(), directory) {
+    match StartPlan::new(config, &at, config.purpose != Purpose::Run, directory) {
         Err(Refusal::OfEtcd(files)) => Err(files),
         _ => Ok(()),
     }
@@ -189,16 +190,18 @@ impl Opening {
         Self {
             bootstrap: Bootstrap::Join,
             listen_ns: short_listen_ns(config),
-            keeps_address: config.guesses_peer_address(),
+            // etcd's flags may name no peer address for a member.
+            keeps_address: config.has_etcd_flags && !config.settings.is_given(&ADVERTISE_PEER),
             is_etcd_member: false,
             expectations: Expectations::default(),
         }
     }
 
     fn of_first_region(config: &Config, at: &Advertised) -> Self {
+        let has_port = config.settings.is_given(&PEER_LISTEN) && config.peer_listen.port() != 0;
         let (bootstrap, listen_ns) = match &config.formation {
             // An existing cluster may know this address, so the node listens before it founds one.
-            Formation::Alone if config.has_peer_address() => {
+            Formation::Alone if has_port || config.advertise_peer.is_some() => {
                 let node = NodeId(config.get(&settings::NODE_ID));
                 (Bootstrap::Initial([(node, at.peer.clone())].into()), LISTEN_NS)
             }
@@ -211,9 +214,9 @@ impl Opening {
         Self {
             bootstrap,
             listen_ns,
-            keeps_address: config.guesses_peer_address(),
             is_etcd_member: config.has_etcd_flags(),
             expectations: config.expectations(),
+            ..Self::of_further_region(config)
         }
     }
 

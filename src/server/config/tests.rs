@@ -297,25 +297,22 @@ fn help_lists_the_settings_that_a_reload_changes() {
     assert_eq!(listed, live);
 }
 
-/// `BEACH_BLESS=1 cargo test -p beachdb-server --lib manual` writes the table into the page.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the page is not in a simulated disk")]
-fn manual_has_the_table_of_settings() {
-    const BEGIN: &str = "<!-- settings: generated from src/server/config/settings.rs -->\n";
-    const END: &str = "<!-- end of settings -->\n";
+fn manual_has_real_settings_and_defaults() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let (before, rest) = page.split_once(BEGIN).unwrap();
-    let (_, after) = rest.split_once(END).unwrap();
-    let expected = format!("{before}{BEGIN}{}{END}{after}", manual());
-    if std::env::var_os("BEACH_BLESS").is_some() {
-        std::fs::write(path, expected).unwrap();
-    } else {
-        let how = "BEACH_BLESS=1 cargo test -p beachdb-server --lib manual";
-        assert!(
-            page == expected,
-            "docs/configuration.md differs from the table of settings. Run {how}"
-        );
+    let (_, table) = page.split_once("| Setting | Default | Meaning |\n|---|---|---|\n").unwrap();
+    for row in table.lines().take_while(|row| row.starts_with('|')) {
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let name = cells[1].split('`').nth(1).unwrap();
+        let setting = ALL.iter().find(|setting| setting.name == name).expect(row);
+        assert_eq!(cells[1].ends_with('↻'), setting.is_live, "{row}");
+        match setting.default {
+            DefaultValue::Fixed(value) => assert_eq!(cells[2], format!("`{value}`"), "{row}"),
+            DefaultValue::Unset => assert_eq!(cells[2], "none", "{row}"),
+            DefaultValue::Computed(_) => assert_ne!(cells[2], "none", "{row}"),
+        }
     }
 }
 
@@ -350,8 +347,8 @@ fn every_command_finds_the_data_where_the_daemon_does() {
 
 #[test]
 fn the_example_of_a_restore_runs_beside_a_node_with_the_default_ports() {
-    let command = Cli::command();
-    let help = command.find_subcommand("restore").unwrap().get_after_help().unwrap().to_string();
+    let mut command = Cli::command().find_subcommand("restore").unwrap().clone().term_width(0);
+    let help = command.render_long_help().to_string();
     let help = help.replace("\\\n", "");
     let example = help.lines().find(|line| line.starts_with("  beachd restore --from /")).unwrap();
     let (_, given) = read(example.split_whitespace()).unwrap();

@@ -1,10 +1,9 @@
 //! The certificates of both ports, and their limits. A limit that would have no effect is an error.
 
 use super::settings::*;
-use super::{ConfigError, Values};
+use super::{ConfigError, Values, bad};
 use crate::net::tls_config::{ClientPort, PeerPort, TlsFiles, TlsOptions};
-use beachdb_tls::Identity;
-use beachdb_tls::{AllowedNames, Policy};
+use beachdb_tls::{AllowedNames, Identity, Policy};
 use std::path::{Path, PathBuf};
 
 pub(super) fn read(s: &Values) -> Result<(TlsFiles, TlsOptions), ConfigError> {
@@ -34,8 +33,7 @@ fn client_port(s: &Values, options: &mut TlsOptions) -> Result<Option<ClientPort
         ..Policy::default()
     };
     if options.client.refuses_1_2 && options.client.refuses_1_3 {
-        let (value, why) = (s.get(&TLS_MAX_VERSION), "it is below --tls-min-version".into());
-        return Err(ConfigError::BadValue { setting: TLS_MAX_VERSION.setting.name, value, why });
+        return Err(bad("tls-max-version", "TLS1.2", "it is below --tls-min-version"));
     }
 
     let client_crl = s.find(&TLS_CLIENT_CRL);
@@ -90,9 +88,8 @@ fn self_signed(s: &Values, port: &str, options: &mut TlsOptions) -> Identity {
 fn check_has_ca(s: &Values, limits: &[&Setting], ca: &Key<PathBuf>) -> Result<(), ConfigError> {
     for limit in limits {
         if let (Some(value), None) = (s.value(limit.name), s.find(ca)) {
-            let value = limit.form.show(value).as_str().unwrap_or_default().to_owned();
             let why = format!("this setting requires --{}", ca.setting.name);
-            return Err(ConfigError::BadValue { setting: limit.name, value, why });
+            return Err(bad(limit.name, limit.form.show(value).as_str().unwrap_or_default(), why));
         }
     }
     Ok(())
@@ -113,6 +110,5 @@ fn identity(
 }
 
 fn lacks(key: &Key<PathBuf>, value: &Path, what: &str) -> ConfigError {
-    let why = format!("this setting requires {what}");
-    ConfigError::BadValue { setting: key.setting.name, value: value.display().to_string(), why }
+    bad(key.setting.name, value.display(), format!("this setting requires {what}"))
 }

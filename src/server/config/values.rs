@@ -92,7 +92,11 @@ impl Values {
         self.0.get(name).map(|(_, origin)| origin.clone()).unwrap_or_default()
     }
 
-    /// Adds a value that was given.
+    /// Whether the value of a setting was given, and is not its default.
+    pub(super) fn is_given<T>(&self, key: &Key<T>) -> bool {
+        self.origin(key.setting.name) != Origin::Default
+    }
+
     pub(super) fn set(&mut self, setting: &Setting, value: Value, origin: Origin) {
         self.0.insert(setting.name, (value, origin));
     }
@@ -121,7 +125,7 @@ impl Values {
     /// Replaces the default of a setting, unless a value was given. `None`: it has no default.
     pub(super) fn set_default<T>(&mut self, key: &Key<T>, value: Option<Value>) {
         let name = key.setting.name;
-        if self.origin(name) == Origin::Default {
+        if !self.is_given(key) {
             self.0.remove(name);
             self.0.extend(value.map(|value| (name, (value, Origin::Default))));
         }

@@ -57,9 +57,9 @@ pub(crate) struct MemberFlags {
     /// `--initial-cluster-token`. etcd's default does not count, because it names no cluster.
     pub token: Option<String>,
     /// How a message names the list, which may come from a variable or a file.
-    list_label: String,
+    pub list_label: String,
     listen: Urls,
-    advertised: Option<Urls>,
+    pub advertised: Option<Urls>,
 }
 
 impl MemberFlags {
@@ -80,10 +80,6 @@ impl MemberFlags {
             listen,
             advertised,
         }
-    }
-
-    pub const fn has_advertised_urls(&self) -> bool {
-        self.advertised.is_some()
     }
 
     /// The peer address of this node, if no list has one.
@@ -130,10 +126,5 @@ impl MemberFlags {
             }
             _ => Ok(own.clone()),
         }
-    }
-
-    /// The message about a list that cannot be used.
-    pub fn list_problem(&self, why: &str) -> String {
-        format!("{}: {why}", self.list_label)
     }
 }

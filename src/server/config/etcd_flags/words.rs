@@ -84,11 +84,9 @@ fn tuning(flags: &mut Flags, out: &mut Settings) {
         });
         out.push(("log-outputs", outputs.collect::<Vec<_>>().join(",")));
     }
-    for (name, ours) in
-        [("heartbeat-interval", "heartbeat"), ("election-timeout", "election-timeout")]
-    {
+    for name in ["heartbeat-interval", "election-timeout"] {
         let parse = |text: &str| text.parse::<u32>().map_err(|_| "expected milliseconds".into());
-        out.extend(flags.parse(name, parse).map(|ms| (ours, format!("{ms}ms"))));
+        out.extend(flags.parse(name, parse).map(|ms| (table::setting_of(name), format!("{ms}ms"))));
     }
     let level = flags.parse("log-level", |level| match level {
         "debug" | "info" | "warn" | "error" => Ok(level.to_owned()),

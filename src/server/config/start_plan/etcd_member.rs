@@ -69,10 +69,10 @@ impl MemberSettings {
             (Some(identity), Ok(own)) => (identity.node_id, own.address.clone()),
             (Some(identity), Err(_)) => (identity.node_id, flags.address()),
             (None, Ok(own)) => (own.node, own.address.clone()),
-            (None, Err(why)) => return Err(flags.list_problem(why)),
+            (None, Err(why)) => return Err(format!("{}: {why}", flags.list_label)),
         };
         // As in etcd, a member that starts without these flags keeps its published address.
-        let keeps_address = identity.is_some() && text.is_none() && !flags.has_advertised_urls();
+        let keeps_address = identity.is_some() && text.is_none() && flags.advertised.is_none();
 
         // A member finds moved members through the list, and a newly restored one waits for them.
         // A node that has stopped before its cluster was formed still needs the list, too.

@@ -129,7 +129,7 @@ fn plan(command: &[&str], parts: &[Has]) -> Result<StartPlan, Refusal> {
     let mut directory = Directory::read(&disk_with(parts), config.values());
     directory.is_removed = parts.iter().any(|part| matches!(part, RemovedRegion));
     let at = config.advertised(&config.addresses());
-    StartPlan::new(&config, &at, config.is_for_restore(), directory)
+    StartPlan::new(&config, &at, config.purpose != Purpose::Run, directory)
 }
 
 fn hash(address: &str) -> u64 {
