@@ -43,17 +43,19 @@ const CLIENTS_PER_CONN: usize = 64;
 /// Settings of a run against any target.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RunArgs {
-    /// Addresses of the servers [default: 127.0.0.1, at the default port of the target]
+    /// The servers [default: 127.0.0.1, at the target's port]
     ///
     /// Connections are distributed evenly over the servers. Servers that are down are skipped. If a
     /// server replies that another node is the leader, the client connects to that node instead.
     /// BEACHCTL_ENDPOINTS does not change the default.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub endpoints: Vec<String>,
-    /// Operations to run: a name from the list below, or a workload file
+    /// A workload that --help lists, or a workload file
     #[arg(long, default_value = "a", value_parser = Spec::named_or_file, value_name = "NAME|FILE")]
     pub workload: Spec,
-    /// Number of clients, each with its own connection (for etcd, see --conns)
+    /// Number of clients
+    ///
+    /// Each has its own connection, except with --target etcd: see --conns.
     #[arg(long, default_value_t = 16)]
     pub clients: usize,
     /// Number of requests that each client keeps in flight

@@ -36,26 +36,25 @@ static ALLOCATOR: CachingAllocator = CachingAllocator;
 const ABOUT: &str = "\
 Benchmark BeachDB, Redis, or etcd over the network
 
-Clients run the operations of a workload for a fixed time. The report contains throughput, latency percentiles, and errors.
-Its last line shows whether the results are valid. A terminal gets a summary, and --full prints the whole report.
+Clients run the operations of a workload for a fixed time. The report contains throughput, latency \
+percentiles, and errors. Its last line shows whether the results are valid.";
 
+/// The end of `-h`.
+const EXAMPLES: &str = "\
 Examples:
-  Measure the node on this machine, and then etcd:
-    beach-loadgen
-    beach-loadgen --target etcd
-  Write with 64 clients:
-    beach-loadgen --workload put --clients 64
-  Read from a million keys, which --preload writes first, and save the report as a web page:
-    beach-loadgen --workload get --preload --keys 1000000 --clients 64 --html get.html
-  Send 20,000 writes per second, regardless of how fast the server replies:
-    beach-loadgen --workload put --rate 20000 --clients 256
-  Find the rate at which latency begins to rise:
-    beach-loadgen --workload b --preload --clients 256 --sweep --duration 5s
-  Run the same benchmark against Redis:
-    beach-loadgen --target redis --workload put --clients 64";
+  beach-loadgen --workload get --preload --keys 1000000 --html get.html
+  beach-loadgen --workload put --rate 20000 --clients 256";
 
-/// The end of `--help`.
+/// The end of `--help`, after the examples.
 const NOTES: &str = "\
+More examples:
+  beach-loadgen --workload b --preload --clients 256 --sweep --duration 5s
+  beach-loadgen --workload put --clients 64 --pipeline 16 --value-size 100
+  beach-loadgen --workload put --rate 20000 --hlog put.hlog --hgrm put
+  beach-loadgen --workload ycsb-a --keys 1000 --check --history ycsb-a.jsonl
+  beach-loadgen --target etcd --workload put --clients 64 --conns 4
+  beach-loadgen --target redis --workload put --clients 64
+
 Workloads (those marked with * read existing keys: use --preload):
   a         95 % put, 5 % get; keys in order, wrapping around after the last
   b *       95 % get, 5 % put; uniform
@@ -64,32 +63,42 @@ Workloads (those marked with * read existing keys: use --preload):
   update *  only puts with the condition that the key exists; uniform
   get *     only gets; uniform
   scan *    only scans; uniform
-  mixed *   70 % get, 20 % put, 10 % batches of 10 puts; zipfian, values of 100 to 10,000 bytes
+  mixed *   70 % get, 20 % put, 10 % batches of 10 puts; zipfian;
+            values of 100 to 10,000 bytes
   ycsb-a *  50 % get, 50 % put; zipfian
   ycsb-b *  95 % get, 5 % put; zipfian
   ycsb-c *  only gets; zipfian
   ycsb-d *  95 % get, 5 % insert; latest
   ycsb-e *  95 % scan, 5 % insert; zipfian
   ycsb-f *  50 % get, 50 % read-modify-write; zipfian
-The YCSB workloads have values of 1,000 bytes. docs/loadgen.md describes the format of a workload file.
+The YCSB workloads have values of 1,000 bytes.
 
-More examples:
-  beach-loadgen --workload put --clients 64 --pipeline 16 --keys 1000000 --value-size 100
-  beach-loadgen --workload put --rate 20000 --clients 256 --duration 30s --hlog put.hlog --hgrm put
-  beach-loadgen --workload ycsb-a --keys 1000 --check --history ycsb-a.jsonl
-  beach-loadgen --target etcd --endpoints 127.0.0.1:2379 --workload put --clients 64 --conns 4
-  beach-loadgen --workload b --preload --json before.json
-  beach-loadgen compare before.json after.json      (see beach-loadgen compare --help)
+A workload file has one `setting = value` on each line, and comments after #:
+  name          letters, digits, and -; required
+  version       a number, to be increased with each change; required
+  get, get-missing, put, insert, update, batch, scan, read-modify-write
+                the operation's share in percent, 100 in total [default: 0]
+  distribution  as for --distribution [default: uniform]
+  value-size    bytes, or a list such as 100:80, 4096:20 of bytes:percent
+                [default: 256]
+  scan-length   entries in a scan, or a range such as 1..100 [default: 100]
+  batch-keys    puts in a batch [default: 10]
+insert adds a new key, and update requires that its key exists. --target etcd has no update, and \
+--target redis has no scan.
 
-Existing data: beach-loadgen does not run if it would overwrite keys that it did not write. See --key-prefix,
---overwrite, and --clean-up.
+Existing data: beach-loadgen does not run if it would overwrite keys that it did not write. See \
+--key-prefix, --overwrite, and --clean-up.
 
-Interrupting a run: ctrl-C or SIGTERM ends the run early, and the report covers the time until then. A second signal, at least
-100 ms later, ends the program immediately. During --preload, the first signal ends the run with an error and without a report.
+Interrupting a run: ctrl-C or SIGTERM ends the run early, and the report covers the time until \
+then. A second signal, at least 100 ms later, ends the program immediately. During --preload, the \
+first signal ends the run with an error and without a report.
 
-Exit code: 0 if the report is valid. 1 if the run failed or ended early, or if the report is INVALID. 2 for a usage error.
+Exit code: 0 if the report is valid. 1 if the run failed or ended early, or if the report is \
+INVALID. 2 for a usage error.";
 
-loadgen/report.schema.json describes every field of the JSON report.";
+/// The options that `-h` shows.
+const COMMON_OPTIONS: [&str; 8] =
+    ["target", "endpoints", "workload", "clients", "duration", "rate", "keys", "preload"];
 
 /// The heading of options for BeachDB only.
 const BEACHD: &str = "BeachDB only";
@@ -97,17 +106,19 @@ const BEACHD: &str = "BeachDB only";
 const COMPARE_HELP: &str = "\
 Run A and B alternately, so that both run under the same conditions. Each needs at least five runs:
   for i in 1 2 3 4 5; do
-    … start the old server;  beach-loadgen --workload put --quiet --json - >> a.json
-    … start the new server;  beach-loadgen --workload put --quiet --json - >> b.json
+    … start the old server
+    beach-loadgen --workload put --quiet --json - >> a.json
+    … start the new server
+    beach-loadgen --workload put --quiet --json - >> b.json
   done
   beach-loadgen compare a.json b.json
 
-A difference counts as a change if its confidence interval does not contain zero. The intervals have a joint
-confidence level of 95 %.
+A difference counts as a change if its confidence interval does not contain zero. The intervals \
+have a joint confidence level of 95 %.
 
-Exit code: 0 if there is no regression, 1 if there is one, 2 if there is no verdict. A verdict requires enough runs in each file,
-and no invalid or interrupted run. The runs must also have the same settings: workload, keys, preload, clients, rate, arrivals,
---check, and number of servers.";
+Exit code: 0 if there is no regression, 1 if there is one, 2 if there is no verdict. A verdict \
+requires enough runs in each file, and no invalid or interrupted run. The runs must also have the \
+same settings: workload, keys, preload, clients, rate, arrivals, --check, and number of servers.";
 
 #[derive(Parser)]
 #[command(
@@ -115,7 +126,10 @@ and no invalid or interrupted run. The runs must also have the same settings: wo
     version = beachdb_version::TEXT,
     about = "Benchmark BeachDB, Redis, or etcd over the network",
     long_about = ABOUT,
-    after_help = format!("{NOTES}\n\n{NOTATION}"),
+    before_help = beachdb_terminal::TAGLINE,
+    after_help = EXAMPLES,
+    after_long_help = format!("{EXAMPLES}\n\n{NOTES}\n\n{NOTATION}"),
+    mut_args = hide_rare_option,
     args_conflicts_with_subcommands = true
 )]
 struct Args {
@@ -139,16 +153,13 @@ struct Args {
     /// This includes the keys of earlier runs with the same --key-prefix and --key-size.
     #[arg(long, help_heading = BEACHD)]
     clean_up: bool,
-    /// Verify all replies: each key must be linearizable, and the sequence numbers must be
-    /// consistent
+    /// Verify all replies: each key must be linearizable, and the revisions must be consistent
     ///
     /// After the run, every key that was written is read once more. No other client may write these
     /// keys during the run.
     #[arg(long, help_heading = BEACHD)]
     check: bool,
     /// Save the operations that --check verified, as JSON lines for other checkers
-    ///
-    /// loadgen/src/check/mod.rs describes the format.
     #[arg(long, value_name = "FILE", requires = "check", help_heading = BEACHD)]
     history: Option<PathBuf>,
     #[command(flatten)]
@@ -157,9 +168,14 @@ struct Args {
     command: Option<Command>,
 }
 
+fn hide_rare_option(option: clap::Arg) -> clap::Arg {
+    let is_common = COMMON_OPTIONS.contains(&option.get_id().as_str());
+    option.hide_short_help(!is_common)
+}
+
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Compare the results of two sets of runs, and distinguish real changes from noise
+    /// Compare two sets of runs, and distinguish changes from noise
     #[command(after_help = COMPARE_HELP)]
     Compare {
         /// File with the JSON reports of the first set, one per line

@@ -1,6 +1,6 @@
 //! Workloads as text: a file describes a workload completely, so that a report can name it.
 //!
-//! - `docs/loadgen.md` describes the format.
+//! - `beach-loadgen --help` describes the format.
 //! - `Display` writes all settings, without comments. Every report contains this text, and parsing
 //!   it returns the same workload. [`Spec::id`] consists of the name, the version, and a hash of
 //!   this text.

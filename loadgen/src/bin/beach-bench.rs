@@ -22,35 +22,40 @@ use std::time::Duration;
 
 /// The beginning of `--help`.
 const ABOUT: &str = "\
-Benchmark the storage engine without a server, and measure the limits of this machine
+Benchmark the storage engine without a server, and measure this machine
 
-The engine runs inside this program, and one thread calls it. The workloads are similar to those of RocksDB's db_bench.
+The engine runs inside this program, and one thread calls it. The workloads are similar to those \
+of RocksDB's db_bench.";
 
+/// The end of `-h`.
+const EXAMPLES: &str = "\
 Examples:
-  Fill a database with a million keys in random order, then read them:
-    beach-bench --workload fillrandom,readrandom,readseq --num 1000000
-  Use more data than fits in the cache, and save the results:
-    beach-bench --workload fillrandom,overwrite,readrandom --num 10000000 --reads 1000000 --cache 64MiB --json bench.json
-  Measure how fast this machine syncs files and answers requests:
-    beach-bench probe --dir /var/tmp --json probe.json";
+  beach-bench --workload fillrandom,readrandom,readseq --num 1000000
+  beach-bench --workload fillrandom,readrandom --cache 64MiB --json bench.json
+  beach-bench probe --dir /var/tmp --json probe.json";
 
-/// The end of `--help`.
+/// The end of `--help`, after the examples.
 const NOTES: &str = "\
-How workloads run:
-  fillseq, fillrandom, fillsync, and fillbatchsync start with an empty directory.
-  The others use the data of the previous workload. If there is none, all keys are written first, which is not measured.
-  After a workload that writes, the engine finishes its flushes and compactions. ops/s does not include this time.
-  Processor time, amplification, and sizes include this work.
+Without --workload, these run: fillseq, fillrandom, overwrite, fillsync, fillbatchsync, \
+fillrandom, readrandom, readmissing, readseq, seekrandom, and deleterandom.
 
-Columns: cpu is the processor time per operation. w-amp, r-amp, and s-amp are write, read, and space amplification: bytes
-written, read, or stored for each byte of keys and values.
+fillseq, fillrandom, fillsync, and fillbatchsync start with an empty directory. The others use the \
+data of the previous workload. If there is none, all keys are written first, which is not measured.
 
-The ideal server is a reference for real ones. It syncs each request to a log and replies, and does nothing else:
+After a workload that writes, the engine finishes its flushes and compactions. ops/s does not \
+include this time. Processor time, amplification, and sizes include this work.
+
+Columns: cpu is the processor time per operation. w-amp, r-amp, and s-amp are write, read, and \
+space amplification: bytes written, read, or stored for each byte of keys and values.
+
+The ideal server is a reference for real ones. It syncs each request to a log and replies, and \
+does nothing else. Start it, and measure it from another terminal:
   beach-bench ideal --listen 127.0.0.1:7499 --sync inline --dir /var/tmp
-      then, in another terminal: beach-loadgen --endpoints 127.0.0.1:7499 --workload put --clients 64
-  beach-bench ideal --followers 2       the same with three nodes, each with a log of 256 MiB
+  beach-loadgen --endpoints 127.0.0.1:7499 --workload put --clients 64
+With --followers 2, it runs as three nodes, each with a log of 256 MiB.";
 
-Comparison with RocksDB, fjall, and redb: bash scripts/bench/compare-engines.sh";
+/// The options that `-h` shows.
+const COMMON_OPTIONS: [&str; 5] = ["workload", "num", "value_size", "dir", "json"];
 
 const ENGINE: &str = "Engine";
 const FILES: &str = "Files";
@@ -59,13 +64,16 @@ const FILES: &str = "Files";
 #[command(
     name = "beach-bench",
     version = beachdb_version::TEXT,
-    about = "Benchmark the storage engine without a server, and measure the limits of this machine",
+    about = "Benchmark the storage engine without a server, and measure this machine",
     long_about = ABOUT,
-    after_help = NOTES,
+    before_help = beachdb_terminal::TAGLINE,
+    after_help = EXAMPLES,
+    after_long_help = format!("{EXAMPLES}\n\n{NOTES}"),
+    mut_args = hide_rare_option,
     args_conflicts_with_subcommands = true
 )]
 struct Args {
-    /// Storage engine; for others, build `beach-bench-peers` (loadgen/engines)
+    /// Storage engine
     #[arg(long, value_parser = ["beachdb"], default_value = "beachdb")]
     engine: String,
     /// Workloads to run, in this order
@@ -73,6 +81,7 @@ struct Args {
         long,
         value_enum,
         value_delimiter = ',',
+        hide_default_value = true,
         default_value = "fillseq,fillrandom,overwrite,fillsync,fillbatchsync,fillrandom,readrandom,readmissing,readseq,seekrandom,deleterandom"
     )]
     workload: Vec<BenchWorkload>,
@@ -100,7 +109,7 @@ struct Args {
     /// Size of the block cache
     #[arg(long, default_value = "256MiB", value_parser = parse_bytes, value_name = "SIZE", help_heading = ENGINE)]
     cache: u64,
-    /// Compression of tables
+    /// Compression of sstables
     #[arg(long, value_enum, default_value = "none", help_heading = ENGINE)]
     compression: Compression,
     /// Directory of the database; it must be empty or missing, and is removed at the end
@@ -117,6 +126,11 @@ struct Args {
     json: Option<PathBuf>,
     #[command(subcommand)]
     command: Option<Command>,
+}
+
+fn hide_rare_option(option: clap::Arg) -> clap::Arg {
+    let is_common = COMMON_OPTIONS.contains(&option.get_id().as_str());
+    option.hide_short_help(!is_common)
 }
 
 #[derive(Subcommand)]
