@@ -39,12 +39,18 @@ def etcd_flags_in(text: str) -> set[str]:
     return {*translated, *different, *(f"{flag}=translated" for flag in translated), *(f"--{name}" for name in ignored)}
 
 
+def help_of(programs: Path, command: list[str]) -> str:
+    """The help without wrapped lines. `COLUMNS` counts only if none of the three streams is a terminal."""
+    words = [programs / command[0], *command[1:], "--help"]
+    return subprocess.run(words, env={"NO_COLOR": "1", "COLUMNS": "10000"}, input="", capture_output=True, check=True, text=True).stdout
+
+
 def list_flags(programs: Path) -> dict[str, set[str]]:
     surface = {}
     commands = [[program] for program in PROGRAMS]
     while commands:
         command = commands.pop()
-        text = subprocess.check_output([programs / command[0], *command[1:], "--help"], env={"NO_COLOR": "1"}, text=True)
+        text = help_of(programs, command)
         if command == ["beachd", "etcd"]:
             surface["beachd etcd"] = etcd_flags_in(text)
             continue

@@ -29,28 +29,31 @@ const WORKLOAD: &str = "Workload";
 
 const EXAMPLES: &str = "\
 Examples:
-  beach-crash run                                   100 cycles with the engine, then 100 with beachd
+  beach-crash run                    100 cycles with the engine, 100 with beachd
   beach-crash run --target daemon --at flush_after_publish
-  sudo beach-crash run --mode power                 lose unsynced data, as in a power failure
-  beach-crash replay /tmp/crash/failure-engine-7-3/artifact.json
+  sudo beach-crash run --mode power  lose unsynced data, as in a power failure
+  beach-crash replay /tmp/crash/failure-engine-7-3/artifact.json";
 
-In each cycle, writers update the database until beach-crash kills it. beach-crash then restarts
-it, and compares its contents with the acknowledged writes. If they differ, it keeps the files and
+const NOTES: &str = "\
+In each cycle, writers update the database until beach-crash kills it. beach-crash then restarts \
+it, and compares its contents with the acknowledged writes. If they differ, it keeps the files and \
 the expected contents as an artifact, which beach-crash replay checks again.
 
 Output:
-  Progress goes to stderr. The last line on stdout is \"N passed, M failed\". A replay command for
-  each failure follows it.
+  Progress goes to stderr. The last line on stdout is \"N passed, M failed\". A
+  replay command for each failure follows it.
 
 Exit codes:
   0  all cycles passed
   1  a cycle failed, or Ctrl-C stopped the run after the current cycle
   2  usage error
-  3  --mode power is not possible on this machine, or the saved files cannot reproduce the failure";
+  3  --mode power is not possible on this machine, or the saved files cannot
+     reproduce the failure";
 
 /// Kill BeachDB during writes, restart it, and check that no acknowledged write is lost.
 #[derive(Parser)]
-#[command(name = "beach-crash", version = beachdb_version::TEXT, after_help = EXAMPLES)]
+#[command(name = "beach-crash", version = beachdb_version::TEXT, before_help = beachdb_terminal::TAGLINE)]
+#[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{NOTES}"))]
 struct Cli {
     /// Enable this planted bug in the database
     #[cfg(beach_planted)]
@@ -132,7 +135,7 @@ struct RunArgs {
     #[arg(long, help_heading = CRASHES, value_enum, default_value_t = FileSystem::Ext4)]
     file_system: FileSystem,
     /// Crash only at this point; repeatable [default: every point, and random moments]
-    #[arg(long, help_heading = CRASHES, value_enum)]
+    #[arg(long, help_heading = CRASHES, value_enum, hide_short_help = true)]
     at: Vec<Point>,
     /// What to crash; repeatable [default: the engine, then the daemon]
     #[arg(long, value_enum)]
@@ -145,7 +148,7 @@ struct RunArgs {
     keys: u32,
     /// The beachd program to start [default: the one next to beach-crash]. To crash at a point of
     /// --at, beach-crash runs its built-in copy of the server instead
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     beachd: Option<PathBuf>,
     /// Add a bug to the writers, to check that beach-crash finds it
     #[arg(long, help_heading = WORKLOAD, value_enum)]

@@ -20,21 +20,24 @@ const OUTPUT: &str = "Failures and output";
 
 const EXAMPLES: &str = "\
 Examples:
-  beach-sim run --seed 7                         simulate one cluster of three nodes for one minute
+  beach-sim run --seed 7                        three nodes for one minute
   beach-sim run --seed 7 --nodes 5 --minutes 10 --trace > trace.txt
-  beach-sim run --seed 7 --html run.html         write a page that replays the run
-  beach-sim lesson figure-8 --html lesson.html   write a page that explains a case of Raft
-  beach-sim swarm --seconds 60 --jobs 2          simulate as many clusters as possible in 60 s
-  beach-sim replay beach-sim-artifacts/seed-7-liveness.json --trace
+  beach-sim run --seed 7 --html run.html        a page that replays the run
+  beach-sim lesson figure-8 --html lesson.html  a page about a case of Raft
+  beach-sim swarm --seconds 60 --jobs 2         as many clusters as fit in 60 s
+  beach-sim replay beach-sim-artifacts/seed-7-liveness.json --trace";
 
-A run simulates the network, the disks, the clocks, and the clients of a cluster, and injects
+const NOTES: &str = "\
+A run simulates the network, the disks, the clocks, and the clients of a cluster, and injects \
 faults. Time is simulated too. The seed determines everything, so a failure can be repeated.
-If a run fails, beach-sim removes the faults that are not needed to reproduce the failure. It
-writes the remaining faults to an artifact, which beach-sim replay runs again, and a page that
+
+If a run fails, beach-sim removes the faults that are not needed to reproduce the failure. It \
+writes the remaining faults to an artifact, which beach-sim replay runs again, and a page that \
 opens at the broken rule.
 
 Output:
-  The last line is \"N passed, M failed\". A replay command for each failure follows it.
+  The last line is \"N passed, M failed\". A replay command for each failure
+  follows it.
 
 Exit codes:
   0  all runs passed
@@ -43,7 +46,8 @@ Exit codes:
 
 /// Test BeachDB clusters in a deterministic simulation with injected faults.
 #[derive(Parser)]
-#[command(name = "beach-sim", version = beachdb_version::TEXT, after_help = EXAMPLES)]
+#[command(name = "beach-sim", version = beachdb_version::TEXT, before_help = beachdb_terminal::TAGLINE)]
+#[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{NOTES}"))]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -22,25 +22,25 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Print and verify a BeachDB manifest: its version edits, and the resulting tables.
+/// Print and verify a BeachDB manifest: its version edits, and the resulting sstables.
 #[derive(Parser)]
-#[command(name = "manifest_dump", version = beachdb_version::TEXT, after_help = "\
+#[command(name = "manifest_dump", version = beachdb_version::TEXT, before_help = beachdb_terminal::TAGLINE, after_long_help = "\
 Examples:
-  manifest_dump beachd-data                    print the current manifest of a node
-  manifest_dump --tree beachd-data             print how the levels changed over time
+  manifest_dump beachd-data          print the current manifest of a node
+  manifest_dump --tree beachd-data   print how the levels changed over time
   manifest_dump beachd-data/engine/0000000000000003.manifest
-  manifest_dump --json beachd-data | jq 'select(.type == \"manifest\") | .state.tables[].number'
+  manifest_dump --json beachd-data | jq '.state.tables[]?.number'
 
-manifest_dump only reads files, and never changes them. If you specify a directory, it
+manifest_dump only reads files, and never changes them. If you specify a directory, it \
 also checks that the sstables exist. sst_dump checks their contents.
 
 JSON (--json):
-  {\"type\":\"current\",\"file\",\"manifest\"}
-  {\"type\":\"edit\",\"file\",\"number\",\"offset\",\"bytes\",\"full\",\"applied\",\"last_seq\",\"oldest_readable_seq\",
-    \"next_file\",\"installed\",\"added\",\"removed\",\"range_deletes\",\"forgotten\",\"levels\"}
-  {\"type\":\"manifest\",\"file\",\"valid\",\"edits\",\"state\",\"torn_tail\",\"error\"}
-  {\"type\":\"tables\",\"missing\",\"wrong_length\",\"unnamed\"}
-  {\"type\":\"fault\",\"error\"}
+  {\"type\":\"current\", \"file\", \"manifest\"}
+  {\"type\":\"edit\", \"file\", \"number\", \"offset\", \"bytes\", \"full\", \"applied\", \"last_seq\", \
+    \"oldest_readable_seq\", \"next_file\", \"installed\", \"added\", \"removed\", \"range_deletes\", \"forgotten\", \"levels\"}
+  {\"type\":\"manifest\", \"file\", \"valid\", \"edits\", \"state\", \"torn_tail\", \"error\"}
+  {\"type\":\"tables\", \"missing\", \"wrong_length\", \"unnamed\"}
+  {\"type\":\"fault\", \"error\"}
   \"current\" and \"tables\" appear only for a directory. \"levels\" is the state after the edit.
   \"installed\" is the log index and term of the snapshot that the sstables came from, or null.
   Keys are text with the same escapes as in beachctl.

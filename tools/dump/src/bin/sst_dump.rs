@@ -22,27 +22,27 @@ use std::sync::Arc;
 /// Bytes of a value that the text output shows; `--json` shows all.
 const VALUE_SHOWN_BYTES: usize = 64;
 
-/// Print and verify BeachDB's sorted tables (*.sst).
+/// Print and verify BeachDB's sstables (*.sst).
 #[derive(Parser)]
-#[command(name = "sst_dump", version = beachdb_version::TEXT, after_help = "\
+#[command(name = "sst_dump", version = beachdb_version::TEXT, before_help = beachdb_terminal::TAGLINE, after_long_help = "\
 Examples:
   sst_dump beachd-data/engine/0000000000000001.sst
   sst_dump --entries beachd-data/engine/*.sst
   sst_dump --properties beachd-data/engine/*.sst
-  sst_dump --json --entries 0000000000000001.sst | jq -c 'select(.type == \"entry\")'
+  sst_dump --json --entries 1.sst | jq -c 'select(.type == \"entry\")'
 
 sst_dump only reads files, and never changes them. It always checks every block.
 
 JSON (--json):
   For each file:
-  {\"type\":\"table\",\"file\",\"bytes\",\"valid\",\"faults\",\"format_version\",\"compression\",\"filter\",
-    \"properties\",\"index\"}
+  {\"type\":\"table\", \"file\", \"bytes\", \"valid\", \"faults\", \"format_version\", \"compression\", \"filter\", \
+    \"properties\", \"index\"}
   An sstable of format version 3 or 4 also has \"dense\": its value blocks and its sequence index.
   In version 4, the last \"past_blocks\" data blocks have the superseded versions.
   With --entries, then for each entry:
-  {\"type\":\"entry\",\"file\",\"block\",\"key\",\"seq\",\"kind\",\"value\"}
+  {\"type\":\"entry\", \"file\", \"block\", \"key\", \"seq\", \"kind\", \"value\"}
   An entry of a transaction may also have \"version\", \"created\", \"lease\", and \"position\".
-  With --properties, \"derived\" replaces \"index\". If the footer or the index is damaged,
+  With --properties, \"derived\" replaces \"index\". If the footer or the index is damaged, \
   \"intact_blocks\" replaces everything after \"faults\".
   Keys and values are text with the same escapes as in beachctl.
 
@@ -51,7 +51,7 @@ Exit codes:
   1  a file is damaged, is not an sstable, or cannot be read
   2  usage error")]
 struct Args {
-    /// Print every entry: key, sequence number, kind, and value
+    /// Print every entry: key, revision, kind, and value
     #[arg(long)]
     entries: bool,
     /// Print averages, compression, and memory use instead of the list of data blocks
@@ -60,7 +60,7 @@ struct Args {
     /// Print JSON, one document per line
     #[arg(long)]
     json: bool,
-    /// The tables
+    /// The sstables
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }

@@ -38,33 +38,33 @@ const VALUE_SHOWN_BYTES: usize = 64;
 
 /// Print and verify BeachDB's write-ahead logs (*.wal) and Raft logs (*.rlog).
 #[derive(Parser)]
-#[command(name = "wal_dump", version = beachdb_version::TEXT, after_help = "\
+#[command(name = "wal_dump", version = beachdb_version::TEXT, before_help = beachdb_terminal::TAGLINE, after_long_help = "\
 Examples:
   wal_dump beachd-data                    print the Raft log of a node
   wal_dump --decode beachd-data/raft/0000000000000001.rlog
   wal_dump --json --decode beachd-data | jq -c 'select(.kind == \"data\")'
 
-wal_dump only reads files, and never changes them. If you specify a directory, it reads
-the same segments as recovery, up to the same offsets. It treats a single file as the newest
+wal_dump only reads files, and never changes them. If you specify a directory, it reads \
+the same segments as recovery, up to the same offsets. It treats a single file as the newest \
 segment.
 
 Verdicts (at the end of each segment):
   clean      every record is valid
   continued  the log continues in the next segment; later bytes are ignored
   torn       the last write is incomplete; recovery truncates the log here
-  stale      like torn, but the remaining bytes may be old records of a recycled file
+  stale      like torn, but the rest may be old records of a recycled file
   damaged    synced records have changed; recovery refuses the log
 
 JSON (--json):
-  {\"type\":\"segment\",\"file\",\"kind\",\"segment\",\"first_index\",\"continues\",\"born_durable_to\",
+  {\"type\":\"segment\", \"file\", \"kind\", \"segment\", \"first_index\", \"continues\", \"born_durable_to\", \
     \"limit\",…}
-  {\"type\":\"record\",\"file\",\"offset\",\"kind\",\"bytes\",…}
-  {\"type\":\"end\",\"file\",\"offset\",\"records\",\"verdict\",\"durable_to\"?,\"fault\"?}
-  {\"type\":\"note\",\"file\",\"note\"}
-  {\"type\":\"fault\",\"file\",\"error\"}
+  {\"type\":\"record\", \"file\", \"offset\", \"kind\", \"bytes\",…}
+  {\"type\":\"end\", \"file\", \"offset\", \"records\", \"verdict\", \"durable_to\"?, \"fault\"?}
+  {\"type\":\"note\", \"file\", \"note\"}
+  {\"type\":\"fault\", \"file\", \"error\"}
   Depending on its kind, a record also has \"durable_to\", \"index\" and \"term\", \"from\", or \"slot\".
   --decode adds \"ops\", \"hard_state\", \"baseline\", \"membership\", \"cluster_uid\", or \"commit\".
-  Positions are {\"segment\",\"offset\"}.
+  Positions are {\"segment\", \"offset\"}.
   Keys and values are text with the same escapes as in beachctl.
 
 Exit codes:
