@@ -127,7 +127,7 @@ impl ClientTls {
         let connection =
             ClientConnection::new_with_alpn(config, name, Vec::from_iter(self.protocol.clone()))
                 .map_err(|e| TlsError::BadName { name: format!("{endpoint}: {e}") })?;
-        Ok(Session::new(connection.into(), RefusedName::default()))
+        Ok(Session::new(connection.into(), RefusedName::default(), None))
     }
 
     #[cfg(test)]

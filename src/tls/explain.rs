@@ -64,24 +64,19 @@ pub(super) fn bad_form(why: &webpki::Error) -> String {
 /// What went wrong, for people.
 #[must_use]
 pub fn explain(error: &Error) -> String {
-    let what = match error {
-        Error::InvalidMessage(_) => "the other side does not speak TLS here",
-        Error::NoCertificatesPresented => {
-            return format!(
-                "the other side sent no certificate, but one is required. A client also sends none if its key has an unsupported type, \
-                 such as P-521: {NEW_KEY}"
-            );
-        }
-        Error::InvalidCertificate(why) => {
-            return format!("the other side's certificate {}", bad(why));
-        }
-        Error::AlertReceived(alert) => return refused(*alert),
+    match error {
+        Error::InvalidMessage(_) => "the other side does not speak TLS here".into(),
+        Error::NoCertificatesPresented => format!(
+            "the other side sent no certificate, but one is required. A client also sends none if its key has an unsupported type, \
+             such as P-521: {NEW_KEY}"
+        ),
+        Error::InvalidCertificate(why) => format!("the other side's certificate {}", bad(why)),
+        Error::AlertReceived(alert) => refused(*alert),
         Error::PeerIncompatible(_) => {
-            "the other side does not support TLS 1.3, or its key has an unsupported type, such as P-521. A client may also use TLS 1.2 with ECDHE and AES-GCM or ChaCha20"
+            "the other side does not support TLS 1.3, or its key has an unsupported type, such as P-521. A client may also use TLS 1.2 with ECDHE and AES-GCM or ChaCha20".into()
         }
-        _ => return format!("TLS: {error}"),
-    };
-    what.to_owned()
+        _ => format!("TLS: {error}"),
+    }
 }
 
 fn bad(why: &Bad) -> String {
@@ -160,10 +155,8 @@ fn refused(alert: Alert) -> String {
             "the other side supports none of the offered ciphers or key types"
         }
         alert => {
-            return format!(
-                "the other side ended the connection with the TLS alert {}",
-                u8::from(alert)
-            );
+            let number = u8::from(alert);
+            return format!("the other side ended the connection with the TLS alert {number}");
         }
     };
     what.to_owned()

@@ -1,7 +1,6 @@
 //! Creates certificates with P-256 keys. All times count from 1970.
 
-use crate::NODE_NAME;
-use crate::names;
+use crate::{NODE_NAME, names};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

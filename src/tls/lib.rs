@@ -28,7 +28,6 @@
 
 mod client;
 mod explain;
-mod fallback;
 mod issue;
 mod names;
 mod pem;
@@ -220,8 +219,8 @@ impl ServerTls {
     /// A connection that was accepted.
     pub fn accept(&self) -> Result<Session, rustls::Error> {
         let [usual, with_p384] = self.configs.clone();
-        let session = Session::new(ServerConnection::new(usual)?.into(), self.refused.clone());
-        Ok(session.with_fallback(fallback::Fallback::new(with_p384)))
+        let connection = ServerConnection::new(usual)?.into();
+        Ok(Session::new(connection, self.refused.clone(), Some(with_p384)))
     }
 
     /// When the first certificate in its chain expires, in seconds since 1970. The authorities that
@@ -264,12 +263,9 @@ fn mismatch(identity: &Identity, why: &rustls::Error) -> TlsError {
 /// others may be spares that no client needs.
 pub fn check_dates(disk: &dyn Disk, path: &Path, now: Duration) -> Result<(), TlsError> {
     let chain = read_certificates(disk, path)?;
-    let Ok(own) = webpki::EndEntityCert::try_from(&chain[0]) else { return Ok(()) };
-    let at = UnixTime::since_unix_epoch(now);
-    let usage = KeyUsage::server_auth();
-    let why = match own.verify_for_usage(&[], &[], &[], at, usage, None, None) {
-        Err(webpki::Error::CertExpired { .. }) => "the certificate has expired: issue a new one",
-        Err(webpki::Error::CertNotValidYet { .. }) => {
+    let why = match first_fault(&chain[0], now, KeyUsage::server_auth()) {
+        Some(webpki::Error::CertExpired { .. }) => "the certificate has expired: issue a new one",
+        Some(webpki::Error::CertNotValidYet { .. }) => {
             "the certificate is not valid yet: wait, or check the clock"
         }
         _ => return Ok(()),
@@ -284,15 +280,18 @@ pub fn fingerprint<'a>(disk: &dyn Disk, paths: impl Iterator<Item = &'a Path>) -
     key_hash(&paths.flat_map(hash).collect::<Vec<u8>>())
 }
 
-/// When a certificate expires, in seconds since 1970. The verifier reports this time for an expired
-/// certificate, before it checks the issuer and the usage.
+/// Verifies a certificate at this time, without any issuer. webpki checks the dates first, then the
+/// usage, and the signature last. Returns `None` if the certificate cannot be parsed.
+fn first_fault(own: &CertificateDer<'_>, at: Duration, usage: KeyUsage) -> Option<webpki::Error> {
+    let own = webpki::EndEntityCert::try_from(own).ok()?;
+    let at = UnixTime::since_unix_epoch(at);
+    own.verify_for_usage(&[], &[], &[], at, usage, None, None).err()
+}
+
+/// When a certificate expires, in seconds since 1970.
 fn not_after_s(certificate: &CertificateDer<'_>) -> Option<u64> {
-    let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-    let at = UnixTime::since_unix_epoch(Duration::MAX);
-    let usage = KeyUsage::server_auth();
-    let verified = certificate.verify_for_usage(&[], &[], &[], at, usage, None, None);
-    match verified {
-        Err(webpki::Error::CertExpired { not_after, .. }) => Some(not_after.as_secs()),
+    match first_fault(certificate, Duration::MAX, KeyUsage::server_auth())? {
+        webpki::Error::CertExpired { not_after, .. } => Some(not_after.as_secs()),
         _ => None,
     }
 }
@@ -324,17 +323,12 @@ fn check_usage(own: &CertificateDer<'_>, path: &Path, both: bool) -> Result<(), 
     Err(bad(path, &why))
 }
 
-/// Whether extendedKeyUsage permits this usage, or is absent. webpki checks it after the dates and
-/// before the signature.
+/// Whether extendedKeyUsage permits this usage, or is absent.
 fn may_be_used(own: &CertificateDer<'_>, usage: KeyUsage) -> bool {
-    let Some((at_s, own)) = not_after_s(own).zip(webpki::EndEntityCert::try_from(own).ok()) else {
-        return true;
-    };
-    let at = UnixTime::since_unix_epoch(Duration::from_secs(at_s));
-    let verified = own.verify_for_usage(&[], &[], &[], at, usage, None, None).map(|_| ());
+    let Some(at_s) = not_after_s(own) else { return true };
     !matches!(
-        verified,
-        Err(webpki::Error::RequiredEkuNotFoundContext(_) | webpki::Error::EmptyEkuExtension)
+        first_fault(own, Duration::from_secs(at_s), usage),
+        Some(webpki::Error::RequiredEkuNotFoundContext(_) | webpki::Error::EmptyEkuExtension)
     )
 }
 

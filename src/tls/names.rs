@@ -6,11 +6,8 @@ use rustls::pki_types::{CertificateDer, ServerName};
 /// would be every user under that domain.
 pub(super) fn of(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(own) = webpki::EndEntityCert::try_from(certificate) else { return Vec::new() };
-    let is_for = |name: &&str| {
-        let name = ServerName::try_from(*name);
-        name.is_ok_and(|name| own.verify_is_valid_for_subject_name(&name).is_ok())
-    };
-    own.valid_dns_names().filter(is_for).map(str::to_ascii_lowercase).collect()
+    let names = own.valid_dns_names().filter(|name| is_for(certificate, name));
+    names.map(str::to_ascii_lowercase).collect()
 }
 
 /// The common name in the subject of a certificate; the last one if there are several.

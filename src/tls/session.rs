@@ -19,12 +19,15 @@
 //! and [`Session::wait`] are for a blocking socket, whose timeouts appear as `WouldBlock`. After a
 //! timeout, a handshake can continue on either kind of socket.
 
-use super::fallback::Fallback;
 use super::names;
 use super::refusal::{RefusedName, SessionError};
 use beachdb_base::limits::{TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
-use rustls::{Connection, PeerIncompatible};
+use rustls::{Connection, PeerIncompatible, ServerConfig, ServerConnection};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::sync::Arc;
+
+/// rustls accepts no longer ClientHello.
+const MAX_HELLO_BYTES: usize = 64 << 10;
 
 /// The TLS state of one connection, with its buffers.
 #[derive(Debug)]
@@ -38,34 +41,65 @@ pub struct Session {
     fallback: Option<Fallback>,
 }
 
-/// Reads a socket once, and notes whether the read was short.
-struct Once<'a, S> {
-    socket: &'a mut S,
+/// A server uses P-384 for the key exchange only if its client offers nothing else.
+///
+/// rustls prefers P-384 whenever both sides have it, although clients send a key for X25519. That
+/// costs a round trip, and several times the work. So a session begins without P-384. If it finds
+/// no common group, a second connection with all groups reads the same ClientHello.
+#[derive(Debug)]
+struct Fallback {
+    /// It has all groups.
+    config: Arc<ServerConfig>,
+    received: Vec<u8>,
+}
+
+impl Fallback {
+    /// Replaces `tls` with a connection that has processed the received bytes.
+    fn replace(self, tls: &mut Connection) -> Result<(), rustls::Error> {
+        *tls = ServerConnection::new(self.config)?.into();
+        let mut rest = &self.received[..];
+        while !rest.is_empty() && matches!(tls.read_tls(&mut rest), Ok(1..)) {
+            tls.process_new_packets()?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads a socket once. It notes whether the read was short, and keeps the bytes for a fallback.
+struct Once<'a> {
+    socket: &'a mut dyn Read,
+    fallback: &'a mut Option<Fallback>,
     emptied: bool,
 }
 
-impl<S: Read> Read for Once<'_, S> {
+impl Read for Once<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let n = self.socket.read(out)?;
         self.emptied = n < out.len();
+        if let Some(Fallback { received, .. }) = self.fallback
+            && received.len() < MAX_HELLO_BYTES
+        {
+            received.extend_from_slice(&out[..n]);
+        }
         Ok(n)
     }
 }
 
 impl Session {
-    pub(super) const fn new(tls: Connection, refused: RefusedName) -> Self {
-        Self { tls, more: true, cost: 0, progress: false, refused, fallback: None }
+    /// A server has a `fallback` configuration with all groups.
+    pub(super) fn new(
+        tls: Connection,
+        refused: RefusedName,
+        fallback: Option<Arc<ServerConfig>>,
+    ) -> Self {
+        let fallback = fallback.map(|config| Fallback { config, received: Vec::new() });
+        Self { tls, more: true, cost: 0, progress: false, refused, fallback }
     }
 
-    pub(super) fn with_fallback(self, fallback: Fallback) -> Self {
-        Self { fallback: Some(fallback), ..self }
-    }
-
-    fn read_tls(&mut self, socket: &mut dyn Read) -> io::Result<usize> {
-        match &mut self.fallback {
-            Some(fallback) => fallback.read_tls(&mut self.tls, socket),
-            None => self.tls.read_tls(socket),
-        }
+    /// Returns the number of bytes, and whether the read was short.
+    fn read_tls(&mut self, socket: &mut dyn Read) -> io::Result<(usize, bool)> {
+        let mut once = Once { socket, fallback: &mut self.fallback, emptied: false };
+        Ok((self.tls.read_tls(&mut once)?, once.emptied))
     }
 
     #[cfg(test)]
@@ -78,7 +112,7 @@ impl Session {
     pub fn handshake<S: Read + Write>(&mut self, socket: &mut S) -> io::Result<bool> {
         self.flush(socket)?;
         if self.tls.is_handshaking() {
-            if self.read_tls(socket)? == 0 {
+            if self.read_tls(socket)?.0 == 0 {
                 return Err(self.cut());
             }
             self.process(socket)?;
@@ -130,10 +164,9 @@ impl Session {
             if self.cost >= TLS_READ_BYTES {
                 return if filled > 0 { Ok(filled) } else { Err(ErrorKind::Interrupted.into()) };
             }
-            let mut once = Once { socket, emptied: false };
-            match self.read_tls(&mut once) {
-                Ok(n) => {
-                    emptied = once.emptied;
+            match self.read_tls(socket) {
+                Ok((n, is_short)) => {
+                    emptied = is_short;
                     self.cost += n;
                 }
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
@@ -191,10 +224,7 @@ impl Session {
                 SessionError::new(&e, &self.refused),
             ));
         }
-        match self.flush(socket) {
-            Err(e) if e.kind() != ErrorKind::WouldBlock => Err(e),
-            _ => Ok(()),
-        }
+        self.push(socket)
     }
 
     /// Whether another read may return something without a new edge of the socket. It is meaningful
@@ -219,9 +249,15 @@ impl Session {
             return Err(ErrorKind::WouldBlock.into());
         }
         let taken = self.tls.writer().write_vectored(bytes)?;
+        self.push(socket)?;
+        Ok(taken)
+    }
+
+    /// Sends as many of the accepted bytes as the socket takes.
+    pub fn push<S: Write>(&mut self, socket: &mut S) -> io::Result<()> {
         match self.flush(socket) {
             Err(e) if e.kind() != ErrorKind::WouldBlock => Err(e),
-            _ => Ok(taken),
+            _ => Ok(()),
         }
     }
 

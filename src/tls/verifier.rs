@@ -42,8 +42,7 @@ impl ClientCertVerifier for ClientVerifier {
         match own.verify_is_valid_for_subject_name(name) {
             Ok(()) => Ok(verified),
             Err(webpki::Error::CertNotValidForName(names)) => {
-                let expected = names.expected;
-                let presented = names.presented;
+                let webpki::InvalidNameContext { expected, presented } = names;
                 Err(Bad::NotValidForNameContext { expected, presented }.into())
             }
             Err(_) => Err(Bad::NotValidForName.into()),

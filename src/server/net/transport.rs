@@ -206,10 +206,7 @@ impl Transport {
 
     /// Sends as many of the accepted bytes as the socket takes.
     pub fn push(&mut self) -> io::Result<()> {
-        match self.flush() {
-            Err(e) if e.kind() != ErrorKind::WouldBlock => Err(e),
-            _ => Ok(()),
-        }
+        self.tls.as_mut().map_or(Ok(()), |tls| tls.push(&mut self.socket))
     }
 
     /// Closes the sending side, after TLS's `close_notify`. Returns false if the socket would
