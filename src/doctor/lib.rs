@@ -16,8 +16,11 @@ pub mod new_cluster;
 pub mod rules;
 pub mod survey;
 
+use serde::Serialize;
+
 /// How urgent it is.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Level {
     /// Data or availability are in danger, or users get errors: exit code 1.
     Now,
@@ -40,7 +43,7 @@ impl Level {
 }
 
 /// One thing that is not as it should be.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Finding {
     /// A stable name, for scripts.
     pub rule: &'static str,

@@ -163,8 +163,7 @@ fn why(error: Option<&String>) -> String {
 }
 
 fn finding(rule: &'static str, level: Level, nodes: &[u64], what: impl Into<String>) -> Finding {
-    let seen = String::new();
-    let todo = String::new();
+    let (seen, todo) = (String::new(), String::new());
     Finding { rule, level, nodes: nodes.to_vec(), what: what.into(), seen, todo }
 }
 
@@ -270,7 +269,6 @@ const JOIN: &str = "with --join, and without --initial-cluster";
 /// Members that do not answer, and how many more may fail.
 fn voters(survey: &Survey) -> Vec<Finding> {
     let voters = voter_numbers(survey);
-    let answers: BTreeSet<u64> = survey.answers().map(|(node, _)| node).collect();
     // Other nodes may hear one that we do not reach, also the leader.
     let heard = |node: &u64| {
         voters_of(survey).into_iter().filter(|voter| voter.node == *node).any(|voter| {
@@ -292,7 +290,8 @@ fn voters(survey: &Survey) -> Vec<Finding> {
                 })
         })
     };
-    let silent: Vec<u64> = voters.iter().copied().filter(|node| !answers.contains(node)).collect();
+    let silent: Vec<u64> =
+        voters.iter().copied().filter(|node| survey.answer(*node).is_none()).collect();
     let (hidden, down): (Vec<u64>, Vec<u64>) = silent.into_iter().partition(heard);
     let reason = |nodes: &[u64]| {
         let of = |node: &&crate::survey::Node| node.number.is_some_and(|n| nodes.contains(&n));
@@ -657,8 +656,7 @@ fn lag(survey: &Survey) -> Vec<Finding> {
             found.push(finding("snapshot", Level::Note, &[node], what).seen(seen).todo(todo));
         } else if behind >= LAG_ENTRIES {
             let what = format!("follower {node} lags by {} entries", grouped(behind));
-            let answer = survey.answers().find(|(other, _)| *other == node);
-            let sync = answer.and_then(|(_, answer)| log_syncs(answer)).map_or_else(
+            let sync = survey.answer(node).and_then(log_syncs).map_or_else(
                 || "unknown".to_owned(),
                 |syncs| format!("{} {}", syncs.figure, time(syncs.ns)),
             );
@@ -773,10 +771,7 @@ struct Machine<'a> {
 /// Which voters run on which machine: those whose peer addresses have one host, or whose systems
 /// one boot id.
 fn machines<'a>(survey: &'a Survey, voters: &[&'a MemberStatus]) -> Vec<Machine<'a>> {
-    let boot_id = |node: u64| {
-        let (_, answer) = survey.answers().find(|(other, _)| *other == node)?;
-        answer.status.boot_id.as_deref()
-    };
+    let boot_id = |node: u64| survey.answer(node)?.status.boot_id.as_deref();
     let mut machines: Vec<Machine<'a>> = Vec::new();
     for voter in voters {
         let mut machine = Machine {
@@ -969,8 +964,8 @@ fn snapshots(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
 /// Links that do not keep up.
 fn links(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     // Other rules report an end that is silent or was just paused.
-    let is_explained = |to: u64| match survey.answers().find(|(other, _)| *other == to) {
-        Some((_, other)) => network::is_resuming(other) || network::is_resuming(answer),
+    let is_explained = |to: u64| match survey.answer(to) {
+        Some(other) => network::is_resuming(other) || network::is_resuming(answer),
         None => network::has_gone_silent(answer, to),
     };
     let slow = answer.status.links.iter().find(|link| link.slow && !is_explained(link.node))?;
@@ -1031,10 +1026,8 @@ fn mixed_clusters(survey: &Survey) -> Option<Finding> {
 fn versions(survey: &Survey) -> Option<Finding> {
     let mut versions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (node, answer) in survey.answers() {
-        versions
-            .entry(answer.status.version.as_deref().unwrap_or("unknown"))
-            .or_default()
-            .push(node);
+        let version = answer.status.version.as_deref().unwrap_or("unknown");
+        versions.entry(version).or_default().push(node);
     }
     if versions.len() < 2 {
         return None;
@@ -1052,8 +1045,8 @@ fn learners(survey: &Survey) -> Vec<Finding> {
     let ready = learners_of(survey)
         .filter(|member| member.progress.as_ref().is_some_and(|progress| progress.caught_up));
     let findings = ready.filter_map(|&MemberStatus { node, .. }| {
-        let todo = match survey.answers().find(|(other, _)| *other == node) {
-            Some((_, answer)) if answer.status.standby => return None,
+        let todo = match survey.answer(node) {
+            Some(answer) if answer.status.standby => return None,
             Some(_) => format!("run beachctl member promote {node}"),
             None => format!("add its address to --endpoints: doctor cannot see if node {node} is a standby, which must not vote"),
         };
@@ -1065,10 +1058,9 @@ fn learners(survey: &Survey) -> Vec<Finding> {
 
 /// Learners that are down. Other learners report what they wait for themselves.
 fn silent_learners(survey: &Survey) -> Vec<Finding> {
-    let answers: BTreeSet<u64> = survey.answers().map(|(node, _)| node).collect();
     let silent = learners_of(survey).filter_map(|member| {
         let MemberStatus { node, peer_address: at, .. } = member;
-        if answers.contains(node) || member.responds() != Some(false) {
+        if survey.answer(*node).is_some() || member.responds() != Some(false) {
             return None;
         }
         let what = format!("node {node}, a learner, does not respond; writes continue");

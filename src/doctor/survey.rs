@@ -82,13 +82,17 @@ impl Survey {
         self.nodes.iter().filter_map(|node| Some((node.number?, node.answer.as_ref().ok()?)))
     }
 
+    /// The documents of the node with this number, if it has answered.
+    #[must_use]
+    pub fn answer(&self, node: u64) -> Option<&Answer> {
+        self.answers().find(|(other, _)| *other == node).map(|(_, answer)| answer)
+    }
+
     /// Where the node with this number was asked.
     #[must_use]
     pub fn endpoint(&self, node: u64) -> &str {
-        self.nodes
-            .iter()
-            .find(|one| one.number == Some(node))
-            .map_or("HOST:PORT", |one| &one.endpoint)
+        let asked = self.nodes.iter().find(|one| one.number == Some(node));
+        asked.map_or("HOST:PORT", |one| &one.endpoint)
     }
 
     /// The leader, if it has answered. If several nodes claim to lead, the highest term decides.
@@ -224,23 +228,6 @@ impl Answer {
     pub fn stage(&self, stage: Stage) -> Histogram {
         let before = self.earlier.as_ref().map(|earlier| Histogram::of(earlier, stage));
         Histogram::of(&self.stats, stage).without(&before.unwrap_or_default())
-    }
-
-    /// Whether a stage has enough samples since the earlier survey to judge by.
-    #[must_use]
-    pub(crate) fn has_recent_samples(&self, stage: Stage) -> bool {
-        self.stage(stage).count() >= 20
-    }
-
-    /// The samples of a stage since the earlier survey when they are enough to judge by, else since
-    /// the start.
-    #[must_use]
-    pub(crate) fn recent_stage(&self, stage: Stage) -> Histogram {
-        if self.has_recent_samples(stage) {
-            self.stage(stage)
-        } else {
-            Histogram::of(&self.stats, stage)
-        }
     }
 }
 

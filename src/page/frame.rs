@@ -1,6 +1,7 @@
 //! [`Frame`]: everything that the page draws at one moment. `web/frame.js` has the same types.
 
 use beachdb_base::{LogIndex, Nanos};
+use beachdb_doctor::Finding;
 use beachdb_engine::Work;
 use beachdb_engine::memtable::Memtable;
 use beachdb_node::Node;
@@ -38,19 +39,6 @@ pub struct Frame {
     pub regions: Vec<Value>,
     /// In a lesson: the sentence for this step.
     pub caption: Option<String>,
-}
-
-/// One thing that is wrong, as `beachctl doctor --json` prints it.
-#[derive(Clone, Debug, Serialize)]
-pub struct Finding {
-    /// `now`, `soon`, or `note`.
-    pub level: &'static str,
-    /// What is wrong.
-    pub what: String,
-    /// The figures that show it.
-    pub seen: String,
-    /// The remedy.
-    pub todo: String,
 }
 
 /// A change of role, or a fault.

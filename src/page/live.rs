@@ -9,8 +9,7 @@ use beachdb_base::Nanos;
 use beachdb_doctor::rules::diagnose;
 use beachdb_doctor::survey::{self, Answer, Survey};
 use beachdb_node::Node;
-use beachdb_proto::documents::Settings;
-use beachdb_proto::documents::{Document, MemberStatus, MembersStatus, Stats, Status};
+use beachdb_proto::documents::{Document, MemberStatus, MembersStatus, Settings, Stats, Status};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -143,27 +142,14 @@ impl Composer {
         if let Some((at, earlier)) = &self.earlier {
             survey.compare(earlier, now.since(*at) as f64 / 1e9);
         }
-        let findings = diagnose(&survey);
+        frame.findings = diagnose(&survey);
         frame.cluster = survey.cluster().to_owned();
         frame.cluster_uid = survey.best().and_then(|best| best.status.cluster_uid.clone());
         let archive = survey.leader().and_then(|(_, leader)| leader.status.archive);
         frame.archive = archive.as_ref().map(beachdb_doctor::archive::summary);
         self.earlier = Some((now, survey));
 
-        // 4. Write each finding with its rule and its nodes, by which the demo recognizes it.
-        let findings = findings.into_iter().map(|finding| {
-            json!({
-                "level": finding.level.name(),
-                "what": finding.what,
-                "seen": finding.seen,
-                "todo": finding.todo,
-                "rule": finding.rule,
-                "nodes": finding.nodes,
-            })
-        });
-        let mut frame = json!(frame);
-        frame["findings"] = findings.collect();
-        frame.to_string()
+        json!(frame).to_string()
     }
 }
 
@@ -203,11 +189,10 @@ fn add<B>(frame: &mut Frame, survey: &mut Survey, received: &Received<B>, report
 
 /// Why a member has not reported, in the words by which the doctor chooses a remedy.
 fn link_error(own: Option<&Answer>, member: &MemberStatus) -> String {
-    let mut links = own.and_then(|own| own.status.json()["links"].as_array()).into_iter().flatten();
-    let link = links.find(|link| link["node"] == member.node).unwrap_or(&Value::Null);
-    let error = match link["state"].as_str() {
-        Some("up") => "no answer to the request for its report",
-        _ => link["last_error"].as_str().unwrap_or("no connection"),
+    let link = own.and_then(|own| own.status.links.iter().find(|link| link.node == member.node));
+    let error = match link {
+        Some(link) if link.is_up() => "no answer to the request for its report",
+        _ => link.and_then(|link| link.last_error.as_deref()).unwrap_or("no connection"),
     };
     error_texts::as_client_error(&member.peer_address, error)
 }

@@ -1,8 +1,9 @@
 //! [`Recording`]: the frames of a simulated run, and the file that replays them.
 
 use crate::files;
-use crate::frame::{Event, Finding, Frame, Messages, millis};
+use crate::frame::{Event, Frame, Messages, millis};
 use beachdb_base::Nanos;
+use beachdb_doctor::{Finding, Level};
 use beachdb_raft::Message;
 use beachdb_raft::message::{AppendOutcome, Body};
 use serde_json::{Value, json};
@@ -55,7 +56,8 @@ impl Recording {
         let what = format!("the rule {rule} is broken");
         let last = self.frames.last().cloned().unwrap_or_default();
         let next = std::mem::take(&mut self.next);
-        let findings = vec![Finding { level: "now", what, seen: seen.to_owned(), todo }];
+        let (nodes, seen) = (Vec::new(), seen.to_owned());
+        let findings = vec![Finding { rule: "broken", level: Level::Now, nodes, what, seen, todo }];
         self.frames.push(Frame { at_ms: last.at_ms, nodes: last.nodes, findings, ..next });
     }
 

@@ -1,9 +1,9 @@
 //! The rules about clients: those that are refused, and a user who takes most of a node.
 
 use super::{finding, syncs};
-use crate::new_cluster;
 use crate::survey::{Answer, Survey, grouped, time};
-use crate::{Finding, Level};
+use crate::{Finding, Level, new_cluster};
+use beachdb_base::shell::shell_word;
 use beachdb_base::trace::Stage;
 use beachdb_proto::documents::{Load, Refusal};
 use beachdb_terminal::text::size;
@@ -42,14 +42,6 @@ fn explain(cause: &str, user: &str) -> (&'static str, String) {
             format!("the client's error message names the missing right. To allow access to a prefix, run beachctl user grant {user} PREFIX with --read or --write"),
         ),
         _ => ("this version of beachctl does not know the cause", "run beachctl clients".into()),
-    }
-}
-
-/// A name as a word of a command. A user's name may contain any printable character.
-fn shell_word(name: &str) -> String {
-    match name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte)) {
-        true => name.to_owned(),
-        false => format!("'{}'", name.replace('\'', r"'\''")),
     }
 }
 

@@ -1,9 +1,8 @@
 //! The rules about nodes that run on a data directory without their data.
 
 use super::{ERASE_NOTHING, can_do_without, finding, has_new_directory, named};
-use crate::new_cluster;
 use crate::survey::{Answer, Survey};
-use crate::{Finding, Level};
+use crate::{Finding, Level, new_cluster};
 
 /// What to do if the nodes should have older data.
 const FIND_THE_DATA: &str = "stop these nodes, and erase nothing. Find their old data directories, and check that their disks are mounted. Then \

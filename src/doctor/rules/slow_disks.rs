@@ -16,15 +16,9 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
         survey.answers().filter_map(|(node, answer)| Some((node, log_syncs(answer)?))).collect();
     let leader = survey.leader().map(|(node, _)| node);
     let mut found = Vec::new();
-    for (node, SyncTime { figure, ns, level }) in &all {
-        let node = *node;
-        let ns = *ns;
-        let others: Vec<(u64, u64)> = all
-            .iter()
-            .filter(|(other, _)| *other != node)
-            .map(|(other, syncs)| (*other, syncs.ns))
-            .collect();
-        let best = others.iter().map(|(_, ns)| *ns).min();
+    for &(node, SyncTime { ref figure, ns, level }) in &all {
+        let others = all.iter().filter(|(other, _)| *other != node);
+        let best = others.clone().map(|(_, syncs)| syncs.ns).min();
         let others_last = survey.answers().filter(|(other, _)| *other != node);
         let best = best.or_else(|| {
             others_last.filter_map(|(_, answer)| Some(last_syncs(answer).next()?.ns)).min()
@@ -34,7 +28,7 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
             continue;
         }
         let compared: Vec<String> =
-            others.iter().map(|(other, ns)| format!("node {other}: {}", time(*ns))).collect();
+            others.map(|(other, syncs)| format!("node {other}: {}", time(syncs.ns))).collect();
         let compared = if compared.is_empty() {
             "no other node to compare".to_owned()
         } else {
@@ -48,7 +42,7 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
             "find out what else uses this disk, or replace it. Writes wait for the disks of a majority"
         };
         found.push(
-            finding("slow_disk", *level, &[node], format!("node {node}'s disk is slow"))
+            finding("slow_disk", level, &[node], format!("node {node}'s disk is slow"))
                 .seen(format!("log sync {figure} {} ({compared})", time(ns)))
                 .todo(todo),
         );

@@ -1,7 +1,7 @@
 //! The rules about the time that a sync of the log takes.
 
 use super::{finding, network};
-use crate::survey::{Answer, Survey, time};
+use crate::survey::{Answer, Histogram, Survey, time};
 use crate::{Finding, Level};
 use beachdb_base::trace::Stage;
 use beachdb_proto::documents;
@@ -109,14 +109,17 @@ fn percentile(answer: &Answer) -> Option<(String, u64)> {
     if last_syncs(answer).filter(|sync| sync.is_large).count() >= MOST {
         return None;
     }
-    let syncs = answer.recent_stage(Stage::Sync);
+    // With too few syncs since the earlier survey, those since the start count.
+    let recent = answer.stage(Stage::Sync);
+    let is_recent = recent.count() >= SYNCS;
+    let syncs = if is_recent { recent } else { Histogram::of(&answer.stats, Stage::Sync) };
     let (name, part) = match syncs.count() {
         ..SYNCS => return None,
         SYNCS..SYNCS_FOR_P99 => ("p90", 0.9),
         _ => ("p99", 0.99),
     };
     let ns = syncs.quantile(part)?;
-    if answer.has_recent_samples(Stage::Sync) {
+    if is_recent {
         return Some((name.to_owned(), ns));
     }
     // The window has few writes, so the percentile is older. Its slow syncs may be over.

@@ -38,71 +38,67 @@ pub struct Lesson {
     script: fn(&str) -> Recording,
 }
 
-const TORN_LOG: Lesson = Lesson {
-    name: "torn-log",
-    title: "A torn log",
-    chapter: "docs/guide/1-log.md",
-    code: &["src/wal/writer.rs", "src/wal/writer/job.rs", "src/wal/recovery.rs"],
-    script: torn_log::record,
-};
-
-const WRITE: Lesson = Lesson {
-    name: "write",
-    title: "A write",
-    chapter: "docs/guide/2-sstables.md",
-    code: &["src/engine/memtable/list.rs", "src/engine/flush/job.rs", "src/sstable/builder.rs"],
-    script: write::record,
-};
-
-const READ: Lesson = Lesson {
-    name: "read",
-    title: "A read",
-    chapter: "docs/guide/3-reads.md",
-    code: &["src/engine/read/mod.rs", "src/engine/read/merge.rs", "src/sstable/filter.rs"],
-    script: read::record,
-};
-
-const COMPACTION: Lesson = Lesson {
-    name: "compaction",
-    title: "A compaction",
-    chapter: "docs/guide/4-compaction.md",
-    code: &[
-        "src/engine/manifest/mod.rs",
-        "src/engine/compaction/gc.rs",
-        "src/engine/compaction/policy.rs",
-    ],
-    script: compaction::record,
-};
-
-const ELECTION: Lesson = Lesson {
-    name: "election",
-    title: "An election",
-    chapter: "docs/guide/6-raft.md",
-    code: &["src/raft/election.rs", "src/raft/persisting.rs"],
-    script: raft::election,
-};
-
-const SPLIT_VOTE: Lesson = Lesson {
-    name: "split-vote",
-    title: "A split vote",
-    chapter: "docs/guide/6-raft.md",
-    code: &["src/raft/election.rs"],
-    script: raft::split_vote,
-};
-
-const FIGURE_8: Lesson = Lesson {
-    name: "figure-8",
-    title: "Figure 8 of the Raft paper",
-    chapter: "docs/guide/6-raft.md",
-    code: &["src/raft/replication.rs", "src/raft/election.rs"],
-    script: raft::figure_8,
-};
+const LESSONS: &[Lesson] = &[
+    Lesson {
+        name: "torn-log",
+        title: "A torn log",
+        chapter: "docs/guide/1-log.md",
+        code: &["src/wal/writer.rs", "src/wal/writer/job.rs", "src/wal/recovery.rs"],
+        script: torn_log::record,
+    },
+    Lesson {
+        name: "write",
+        title: "A write",
+        chapter: "docs/guide/2-sstables.md",
+        code: &["src/engine/memtable/list.rs", "src/engine/flush/job.rs", "src/sstable/builder.rs"],
+        script: write::record,
+    },
+    Lesson {
+        name: "read",
+        title: "A read",
+        chapter: "docs/guide/3-reads.md",
+        code: &["src/engine/read/mod.rs", "src/engine/read/merge.rs", "src/sstable/filter.rs"],
+        script: read::record,
+    },
+    Lesson {
+        name: "compaction",
+        title: "A compaction",
+        chapter: "docs/guide/4-compaction.md",
+        code: &[
+            "src/engine/manifest/mod.rs",
+            "src/engine/compaction/gc.rs",
+            "src/engine/compaction/policy.rs",
+        ],
+        script: compaction::record,
+    },
+    Lesson {
+        name: "election",
+        title: "An election",
+        chapter: "docs/guide/6-raft.md",
+        code: &["src/raft/election.rs", "src/raft/persisting.rs"],
+        script: raft::election,
+    },
+    Lesson {
+        name: "split-vote",
+        title: "A split vote",
+        chapter: "docs/guide/6-raft.md",
+        code: &["src/raft/election.rs"],
+        script: raft::split_vote,
+    },
+    Lesson {
+        name: "figure-8",
+        title: "Figure 8 of the Raft paper",
+        chapter: "docs/guide/6-raft.md",
+        code: &["src/raft/replication.rs", "src/raft/election.rs"],
+        script: raft::figure_8,
+    },
+];
 
 impl Lesson {
     /// All lessons, in the order of the guide's chapters.
     #[must_use]
     pub const fn all() -> &'static [Self] {
-        &[TORN_LOG, WRITE, READ, COMPACTION, ELECTION, SPLIT_VOTE, FIGURE_8]
+        LESSONS
     }
 
     /// The lesson with this name.

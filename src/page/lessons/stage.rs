@@ -6,9 +6,8 @@ use crate::roles::{Roles, Standing};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::sim::{CrashKind, SimDisk};
-use beachdb_node::Node;
 use beachdb_node::testing::{Links, SimCluster};
-use beachdb_node::{Bootstrap, NodeConfig, Origin};
+use beachdb_node::{Bootstrap, Node, NodeConfig, Origin};
 use beachdb_proto::{Opcode, Request, Response};
 use beachdb_raft::message::Body;
 use beachdb_raft::{LogView, Message, Role};
@@ -92,13 +91,8 @@ impl Stage {
         self.cluster.node(node)
     }
 
-    /// The numbers of the nodes that run.
-    pub fn running(&self) -> Vec<u64> {
-        self.cluster.running()
-    }
-
     pub fn with_role(&self, role: Role) -> Vec<u64> {
-        self.running().into_iter().filter(|node| self.node(*node).role() == role).collect()
+        self.cluster.running().into_iter().filter(|node| self.node(*node).role() == role).collect()
     }
 
     pub fn leads(&self, node: u64) -> bool {
@@ -118,7 +112,7 @@ impl Stage {
     }
 
     pub fn have_applied(&self, index: u64) -> bool {
-        self.running().into_iter().all(|node| self.node(node).applied().0 >= index)
+        self.cluster.running().into_iter().all(|node| self.node(node).applied().0 >= index)
     }
 
     /// Elects node 1, and lets all nodes apply its first entry.
