@@ -1,10 +1,9 @@
 //! A visitor's write: [`put`] sends it, and [`follow`] finds it in the sstables of each node.
 //! The page reads the earlier stages from the nodes' log indexes.
 
-use crate::POLL;
-use crate::load;
 use crate::nodes::data_dir;
 use crate::state::{NODES, State};
+use crate::{POLL, load};
 use beachdb_client::Written;
 use beachdb_engine::manifest;
 use beachdb_env::os::OsDisk;

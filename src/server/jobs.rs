@@ -6,8 +6,7 @@
 use crate::clients::password_lane::Waiter;
 use crate::config::{Config, Problems};
 use crate::net::tls_config::Reading;
-use beachdb_env::JobId;
-use beachdb_env::{IoResult, Jobs, Lane};
+use beachdb_env::{IoResult, JobId, Jobs, Lane};
 use beachdb_node::Origin;
 use beachdb_page::live::Composer;
 use std::net::SocketAddr;

@@ -61,7 +61,6 @@ pub use {
     daemon::system::{SIGNAL_TOKEN, System},
     event_loop::{End, Service},
     http::Pages,
-    net::tls_config,
     observation::logging::Logging,
     observation::metrics,
     stepping::{Daemon, read_settings},

@@ -13,7 +13,6 @@ pub type UserName = Option<Rc<str>>;
 /// The client of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Caller {
-    /// Its address.
     pub address: SocketAddr,
     /// The user of its last login.
     pub user: UserName,
@@ -22,11 +21,8 @@ pub struct Caller {
 /// The traffic of a connection: totals, or amounts per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Traffic {
-    /// Requests.
     pub requests: u64,
-    /// Bytes from the client.
     pub received_bytes: u64,
-    /// Bytes to the client.
     pub sent_bytes: u64,
 }
 
@@ -40,7 +36,6 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The usage of a new connection.
     pub fn new(now: Nanos) -> Self {
         Self { total: Traffic::default(), marks: [(now, Traffic::default()); 2] }
     }

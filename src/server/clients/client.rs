@@ -84,11 +84,9 @@ pub struct Client {
     /// The bytes that it has received. This number is halved every second.
     pub recent_bytes: usize,
     pub halved_at: Nanos,
-    /// The connection's input memory, as counted in the loop's total.
+    /// Its input, its output, and [`Client::buffer_bytes`], as counted in the loop's totals.
     pub counted_input: usize,
-    /// The connection's output memory, as counted in the loop's total.
     pub counted_output: usize,
-    /// [`Client::buffer_bytes`], as counted in the loop's total.
     pub counted_buffers: usize,
 }
 

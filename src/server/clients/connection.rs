@@ -35,11 +35,7 @@ use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
     REQUESTS_PER_ROUND, RequestMemory,
 };
-use beachdb_etcd::AuditEvent;
-use beachdb_etcd::Availability;
-use beachdb_etcd::CallId;
-use beachdb_etcd::EtcdPort;
-use beachdb_etcd::SendBuffer;
+use beachdb_etcd::{AuditEvent, Availability, CallId, EtcdPort, SendBuffer};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FLAG_EXPLAIN, FrameHeader, HEADER_BYTES};
 use beachdb_proto::response::encode_connection_error;
 use beachdb_proto::{

@@ -4,8 +4,7 @@
 //! An id may be used again after it was answered. While it is in flight, a second request with it
 //! is refused (`DUPLICATE_REQUEST_ID`), because two replies with one id could not be distinguished.
 //! Clients count upwards and replies come mostly in order, so both operations look at one end
-//! first; the worst case is one pass over
-//! [`MAX_CONNECTION_IN_FLIGHT`] numbers.
+//! first; the worst case is one pass over [`MAX_CONNECTION_IN_FLIGHT`] numbers.
 //!
 //! Invariants:
 //! - Watches do not count against the window, because they may wait for minutes. They have their
@@ -23,9 +22,7 @@ pub const FIRST_WINDOW: usize = 4;
 /// A request without a reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Unanswered {
-    /// The client's id for it.
     pub id: u64,
-    /// Its length.
     pub bytes: u32,
     /// The client may ask later what it waited for.
     pub explain: bool,
@@ -50,7 +47,6 @@ pub struct InFlight {
 }
 
 impl InFlight {
-    /// How many.
     pub fn len(&self) -> usize {
         self.requests.len()
     }
@@ -60,12 +56,10 @@ impl InFlight {
         self.requests.len() - self.watches
     }
 
-    /// Whether every request was answered.
     pub fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    /// Bytes of all of them.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -121,7 +115,6 @@ impl InFlight {
         true
     }
 
-    /// Takes out the request with this id.
     pub fn remove(&mut self, id: u64) -> Option<Unanswered> {
         let request = if self.requests.front()?.id == id {
             self.requests.pop_front()?

@@ -12,8 +12,7 @@
 use crate::clients::host::LoginStep;
 use beachdb_base::Nanos;
 use beachdb_base::access::Secret;
-use beachdb_proto::AuthRequest;
-use beachdb_proto::{Command, Operation};
+use beachdb_proto::{AuthRequest, Command, Operation};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 

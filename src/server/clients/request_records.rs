@@ -52,15 +52,12 @@ const MAX_EXPLAINED_REQUESTS: usize = 64;
 /// An answered request of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestRecord {
-    /// The client's id for it.
     pub request_id: u64,
-    /// What it asked.
     pub opcode: Opcode,
     /// `None`: OK.
     pub error: Option<ErrorCode>,
     /// The log entry of a write.
     pub index: Option<LogIndex>,
-    /// Bytes of the reply.
     pub reply_bytes: usize,
     /// The client may ask later what it waited for.
     pub explain: bool,

@@ -75,11 +75,8 @@ impl Scratch {
             drop(dir.take());
             std::process::exit(128 + signal)
         };
-        Ok(Self {
-            dir,
-            path,
-            _timer: env.jobs.start_timer(SIGNAL_DELAY, Box::new(end_after_signal)),
-        })
+        let _timer = env.jobs.start_timer(SIGNAL_DELAY, Box::new(end_after_signal));
+        Ok(Self { dir, path, _timer })
     }
 }
 

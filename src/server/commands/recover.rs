@@ -9,10 +9,10 @@ use crate::commands::rejoin::is_confirmed;
 use beachdb_base::address::{Address, AddressError};
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::shell::shell_path;
-use beachdb_base::{ClusterUid, Member, NodeId};
+use beachdb_base::{ClusterUid, Member, NodeId, ReplicaId};
 use beachdb_env::os::path_parser;
 use beachdb_env::{Disk, Env, Random};
-use beachdb_node::{CLUSTER_ID_RULE, NewCluster, Recovery, RecoveryPlan, is_cluster_id};
+use beachdb_node::{CLUSTER_ID_RULE, Identity, NewCluster, Recovery, RecoveryPlan, is_cluster_id};
 use std::error::Error;
 use std::io::{self, BufRead, Write};
 use std::path::{Path, PathBuf};
@@ -134,8 +134,7 @@ fn explain(dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<(
     }
     let mut what = "forgets";
     for Member { replica, role, peer_address, .. } in plan.others.members() {
-        let node = replica.node;
-        let incarnation = replica.incarnation;
+        let ReplicaId { node, incarnation } = replica;
         let role = role.name();
         let at = if peer_address.is_empty() { "" } else { " at " };
         writeln!(
@@ -173,9 +172,7 @@ RISKS FOR YOUR DATA
 }
 
 fn report(disk: &dyn Disk, dir: &Path, plan: &RecoveryPlan, out: &mut dyn Write) -> io::Result<()> {
-    let node = plan.identity.node_id;
-    let incarnation = plan.identity.incarnation;
-    let cluster = &plan.identity.cluster_id;
+    let Identity { node_id: node, incarnation, cluster_id: cluster, .. } = &plan.identity;
     let Host { root, region, flags, warning } = Host::of(disk, dir, &plan.identity);
     let steps = match region {
         None => format!(

@@ -389,15 +389,10 @@ fn report_checkpoint(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let Restored { description, origin, report, linked, copied_bytes, .. } = done;
-    let from = plan.from.display();
-    let dir = plan.data_dir.display();
-    let index = description.applied.0;
-    let seq = description.last_seq;
-    let node = plan.node_id;
-    let cluster = &plan.cluster_id;
-    let cluster_id = cluster.clone();
-    let incarnation = plan.incarnation;
-    let own = Identity { cluster_id, node_id: node, incarnation, joining: false };
+    let (from, dir) = (plan.from.display(), plan.data_dir.display());
+    let (index, seq) = (description.applied.0, description.last_seq);
+    let RestorePlan { node_id: node, cluster_id: ref cluster, incarnation, .. } = *plan;
+    let own = Identity { cluster_id: cluster.clone(), node_id: node, incarnation, joining: false };
     let Host { root, region, flags, warning } = Host::of(disk, &plan.data_dir, &own);
     let shortened = plan.range_end.is_some().then_some(RegionId::FIRST);
     let split = (done.region.range != Region::whole().range).then_some(done.region.id);

@@ -29,14 +29,11 @@ impl ExitCheck {
     /// Returns a sentence on whether the acknowledged writes are safe. It waits at most
     /// [`PATIENCE`].
     pub fn verdict(self) -> String {
-        match os::within(PATIENCE, move || fault(&self.dirs)) {
-            Some(None) => "every acknowledged write is safe; start the node again to recover".to_owned(),
-            Some(Some(fault)) => {
+        let silence = Some("the disk does not respond".to_owned());
+        match os::within(PATIENCE, move || fault(&self.dirs)).unwrap_or(silence) {
+            None => "every acknowledged write is safe; start the node again to recover".to_owned(),
+            Some(fault) => {
                 format!("it is not known whether all acknowledged writes survived: {fault}")
-            }
-            None => {
-                "it is not known whether all acknowledged writes survived: the disk does not respond"
-                    .to_owned()
             }
         }
     }

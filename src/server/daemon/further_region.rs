@@ -8,7 +8,7 @@ use crate::daemon::region_loop::{Place, RegionLoop, Unopened};
 use crate::daemon::regions::{FurtherRegion, Regions};
 use crate::daemon::system::System;
 use crate::net::listeners::Endpoint;
-use beachdb_base::{NodeId, RegionId};
+use beachdb_base::RegionId;
 use beachdb_env::os;
 use beachdb_node::{Home, OpenError};
 use std::io;
@@ -100,7 +100,6 @@ impl FurtherRegion {
             further: Some(region),
             dir,
             cluster_id: identity.cluster_id,
-            node_id: NodeId(config.get(&settings::NODE_ID)),
             advertised,
             opening: Opening::of_further_region(config),
         };

@@ -8,13 +8,11 @@ pub mod region_loop;
 pub mod regions;
 pub mod system;
 
-use crate::ServerError;
 use crate::audit::AuditFile;
 use crate::commands::restore::RestoreArgs;
-use crate::config::cautions;
 use crate::config::reload::Reloader;
-use crate::config::{exposure, settings};
-use crate::etcd_dir;
+use crate::config::{cautions, exposure, settings};
+use crate::{ServerError, etcd_dir};
 use beachdb_env::os::OsClock;
 use beachdb_env::{Clock, Env};
 use os_system::OsSystem;

@@ -1,19 +1,16 @@
 //! Carries out the [`StartPlan`] on the data directory. This module decides nothing.
 
-use crate::ServerError;
 use crate::commands::restore::{self, RestoreArgs};
 use crate::commands::{etcd_import, forced_start, raft_dir};
 use crate::config::start_plan::{Directory, Force, Opening, Record, Source, StartPlan};
 use crate::config::{Advertised, Config};
-use crate::etcd_dir;
 use crate::net::tls_config::PeerTls;
+use crate::{ServerError, etcd_dir};
 use beachdb_base::address::Address;
 use beachdb_env::os::special_files::write_file;
 use beachdb_env::{Disk, Env, Random, os};
-use beachdb_node::Seed;
-use beachdb_node::{Node, OpenError};
-use beachdb_tls::ServerTls;
-use beachdb_tls::self_signed;
+use beachdb_node::{Node, OpenError, Seed};
+use beachdb_tls::{ServerTls, self_signed};
 use std::error::Error;
 
 pub(super) fn refusal(config: &Config, problem: impl ToString) -> OpenError {

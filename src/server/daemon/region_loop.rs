@@ -34,21 +34,14 @@ pub(crate) struct Place {
     pub further: Option<RegionId>,
     pub dir: PathBuf,
     pub cluster_id: String,
-    pub node_id: NodeId,
     pub advertised: Advertised,
     pub opening: Opening,
 }
 
 impl Place {
     pub fn of_first_region(config: &Config, advertised: Advertised, opening: Opening) -> Self {
-        Self {
-            further: None,
-            dir: config.data_dir(),
-            cluster_id: config.get(&settings::CLUSTER_ID),
-            node_id: NodeId(config.get(&settings::NODE_ID)),
-            advertised,
-            opening,
-        }
+        let (dir, cluster_id) = (config.data_dir(), config.get(&settings::CLUSTER_ID));
+        Self { further: None, dir, cluster_id, advertised, opening }
     }
 }
 
@@ -171,9 +164,7 @@ impl RegionLoop {
             place.further.is_none() || process.lacks_ready_line.swap(false, Ordering::SeqCst);
         let tls = TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client);
         let settings = LoopConfig {
-            node_id: place.node_id.0,
             reloader,
-            data_dir: place.dir.display().to_string(),
             prints_ready,
             on_terminal: process.on_terminal,
             tls: tls.polling(config.tls_options.clone(), fingerprint),
@@ -313,7 +304,7 @@ fn open_node(
     env: &Env,
 ) -> Result<Box<dyn Service>, OpenError> {
     let mut random = system.random();
-    let (node_id, incarnation) = (place.node_id, random.next_u64());
+    let (node_id, incarnation) = (NodeId(config.get(&settings::NODE_ID)), random.next_u64());
     let mut node = NodeConfig::new(&place.dir, &place.cluster_id, node_id, incarnation);
     node.root = place.further.map(|_| config.get(&settings::DATA_DIR));
     node.new_cluster = ClusterUid::drawn(random.next_u64());

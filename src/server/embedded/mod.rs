@@ -10,8 +10,7 @@ mod system;
 pub use config::ServerConfig;
 
 use crate::audit::AuditFile;
-use crate::config::process;
-use crate::config::settings;
+use crate::config::{process, settings};
 use crate::daemon::regions::Process;
 use crate::daemon::system::System;
 use crate::{Logging, Reloader, ServerError, daemon};

@@ -270,9 +270,7 @@ fn reached_limit(cx: &mut Context, clients: &mut Clients) -> Option<Full> {
 /// Closes the newest connection of a user who has more than their share. Returns false if there
 /// is no such user.
 fn take_from_heavy_user(cx: &mut Context, clients: &mut Clients, full: Full) -> bool {
-    let Some((user, key)) = clients.heavy_user(full.most) else {
-        return false;
-    };
+    let Some((user, key)) = clients.heavy_user(full.most) else { return false };
     if cx.hit(full.limit, clients[key].caller.address) {
         log::warn!(
             "clients: closed a connection of a user who has almost all of them client={} user={}",

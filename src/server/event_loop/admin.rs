@@ -64,7 +64,7 @@ impl Load {
         self.sent_bytes_per_s += other.sent_bytes_per_s;
     }
 
-    /// Orders the heaviest first.
+    /// The heaviest has the lowest rank.
     const fn rank(&self) -> Reverse<u64> {
         Reverse(self.memory_bytes + self.received_bytes_per_s + self.sent_bytes_per_s)
     }
@@ -180,7 +180,7 @@ impl ClientAdmin {
         };
         let document = json!({
             "schema": 1,
-            "node": cx.settings.node_id,
+            "node": cx.node_id(),
             "users": users.iter().map(|(user, load)| load.json(user)).collect::<Vec<_>>(),
             "connections": clients.iter().take(MAX_LISTED).map(connection).collect::<Vec<_>>(),
             "refused": self.refused.json(cx.now),

@@ -42,13 +42,11 @@ pub(super) struct Clients {
     wide_count: usize,
     /// The sum of [`Client::queued_bytes`], and the turn in which it was counted.
     queued: Option<(Nanos, usize)>,
-    /// The sum of [`Client::counted_input`].
+    /// The sums of [`Client::counted_input`] and its siblings.
     input_bytes: usize,
-    /// The sum of [`Client::counted_buffers`].
     buffer_bytes: usize,
-    /// The sum of [`Client::counted_output`].
     output_bytes: usize,
-    /// The values that this sum counts more than once.
+    /// The values that `output_bytes` counts more than once.
     shared_values: Rc<SharedValues>,
 }
 

@@ -19,7 +19,7 @@ use crate::observation::metrics::{Metric, Scrape, node_metrics};
 use crate::peers::Peers;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::recorder::TraceEvent;
-use beachdb_base::{Nanos, NodeId, SequenceNumber};
+use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::net::Network;
 use beachdb_env::{Clock, Disk, Env, Jobs};
 use beachdb_etcd::{Api, Availability, Condition};
@@ -35,17 +35,12 @@ const SWEEP_PERIOD: u64 = 1_000_000_000;
 
 /// What the loop is set up with.
 pub struct LoopConfig {
-    /// The node id, for the `ready` line and the documents of the loop.
-    pub node_id: u64,
     /// The settings in force. It reads the config file again after SIGHUP.
     pub reloader: Reloader,
-    /// The data directory as given.
-    pub data_dir: String,
     /// Whether this loop prints the `ready` line.
     pub prints_ready: bool,
     /// Stdin was a terminal at the start.
     pub on_terminal: bool,
-    /// The certificates.
     pub tls: TlsConfig,
     /// Whether this is the first region under etcd's flags. The process then ends after the removal
     /// of its node, as etcd does.
@@ -126,6 +121,7 @@ impl Context {
         let now = env.clock.now();
         let wall_ms = env.clock.wall_ms().unwrap_or(0);
         let calls = Rc::<CallCounts>::default();
+        let records = RequestRecords::new(service.node().identity().node_id, limits.slow_log);
         Self {
             now,
             responding_at: Nanos::ZERO,
@@ -138,7 +134,7 @@ impl Context {
             service,
             actions: Vec::new(),
             peers,
-            records: RequestRecords::new(NodeId(settings.node_id), limits.slow_log),
+            records,
             etcd: Rc::new(Api::new(settings.rules.api.clone(), Rc::clone(&calls) as _)),
             settings,
             limits,
@@ -149,6 +145,10 @@ impl Context {
             started: wall_ms.saturating_mul(1_000_000).saturating_sub(now.0),
             timers: Timers::default(),
         }
+    }
+
+    pub fn node_id(&self) -> u64 {
+        self.service.node().identity().node_id.0
     }
 
     /// Passes an event to the node, and queues its actions.
@@ -264,9 +264,8 @@ impl Context {
     /// Whether this host name is in `--advertise`, or is allowed by the settings.
     pub fn is_own_name(&self, name: &str) -> bool {
         let node = self.service.node();
-        let own = node
-            .client_address(node.identity().node_id)
-            .and_then(|address| address.rsplit_once(':'));
+        let own = node.client_address(node.identity().node_id);
+        let own = own.and_then(|address| address.rsplit_once(':'));
         own.is_some_and(|(host, _)| host.eq_ignore_ascii_case(name))
             || allows_host(self.settings.reloader.config(), name)
     }

@@ -65,7 +65,6 @@ pub(super) struct Stopping {
 }
 
 impl Stopping {
-    /// Whether the server was asked to stop.
     pub const fn is_asked(&self) -> bool {
         self.asked.is_some()
     }
@@ -140,9 +139,7 @@ impl Stopping {
 
     /// Begins the node's drain after the clients of etcd's API have left, or their time has passed.
     fn end_notice(&mut self, cx: &mut Context, clients: &Clients, now: Nanos) {
-        let (Some(asked), Some(_)) = (self.asked, self.notice_until) else {
-            return;
-        };
+        let (Some(asked), Some(_)) = (self.asked, self.notice_until) else { return };
 
         let longest = cx.limits.drain_timeout / 3;
         let staying =

@@ -4,9 +4,8 @@
 use super::End;
 use super::context::Context;
 use beachdb_base::{ClusterUid, Nanos, NodeId};
-use beachdb_node::Seed;
 use beachdb_node::handshake::Report;
-use beachdb_node::{NodeState, OpenError};
+use beachdb_node::{NodeState, OpenError, Seed};
 use beachdb_proto::Survey;
 
 /// A founding has no reply, because the end of the loop closes the connection.

@@ -68,9 +68,7 @@ impl Handshakes {
         limit: Limit,
     ) -> bool {
         let own = self.queues.len_of(address);
-        let Some(longest) = self.queues.longest() else {
-            return false;
-        };
+        let Some(longest) = self.queues.longest() else { return false };
         while longest.len() > own + 1
             && let Some(key) = longest.pop_back()
         {

@@ -7,17 +7,14 @@ use crate::nanos;
 use beachdb_base::limits::RequestMemory;
 use beachdb_env::net::Keepalive;
 
-/// The settings of a loop that can change while it runs.
+/// Its times are in nanoseconds.
 pub struct Limits {
-    /// Most client connections.
     pub max_connections: usize,
     /// The memory that the whole process may use. `u64::MAX` if it is unknown.
     pub process_bytes: u64,
     /// The memory that connections may take even if the process is short of it.
     pub connection_bytes: usize,
-    /// The memory limits of the client connections.
     pub memory: RequestMemory,
-    /// The timeouts of client connections.
     pub timeouts: Timeouts,
     /// The probes of new client connections.
     pub keepalive: Keepalive,

@@ -17,9 +17,8 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::Lane;
 use beachdb_node::Origin;
-use beachdb_proto::Command;
 use beachdb_proto::peer::ReportFrame;
-use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response};
+use beachdb_proto::{AuthRequest, Command, Effect, ErrorCode, ErrorReply, Opcode, Response};
 use bytes::Bytes;
 
 const TOO_MANY_HASHES: &str =

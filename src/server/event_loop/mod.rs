@@ -94,15 +94,12 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::dump::DumpReason;
 use beachdb_base::limits::CONNECTION_OUTPUT_HARD_BYTES;
 use beachdb_base::trace::Stage;
-use beachdb_env::JobId;
 use beachdb_env::net::{self, WAKE_TOKEN};
-use beachdb_env::{Completion, Jobs, Lane};
+use beachdb_env::{Completion, JobId, Jobs, Lane};
 use beachdb_node::handshake::Report;
 use beachdb_node::{Action, Event, Node, Origin};
 use beachdb_page::roles::Standing;
-use beachdb_proto::Reply;
-use beachdb_proto::Survey;
-use beachdb_proto::{ErrorCode, Opcode};
+use beachdb_proto::{ErrorCode, Opcode, Reply, Survey};
 use client_table::Clients;
 use connection_limits::ConnectionLimits;
 use draining::Stopping;
@@ -234,7 +231,6 @@ impl EventLoop {
         self.stopping.is_removed()
     }
 
-    /// The node.
     pub fn node(&self) -> &Node {
         self.cx.service.node()
     }
@@ -373,9 +369,8 @@ impl EventLoop {
         // 7. Send messages and replies while the disk writes the log group. The record of a slow
         //    reply names the election that has ended in this turn.
         let standing = Standing::of(self.cx.service.node().raft());
-        self.cx.records.roles.note(self.cx.now, self.cx.settings.node_id, standing);
-        self.send_pulses();
-        self.send_notices();
+        self.cx.records.roles.note(self.cx.now, self.cx.node_id(), standing);
+        self.send_pulses_and_notices();
         self.respond()?;
 
         // 8. Do the work that no request waits for. Timeouts are checked after this turn's reads
@@ -400,19 +395,17 @@ impl EventLoop {
         Ok(())
     }
 
-    fn send_notices(&mut self) {
-        for (to, notice) in self.cx.service.node_mut().take_notices() {
-            self.cx.peers.send_notice(to, &notice);
-        }
-    }
-
-    /// Sends the node's pulses, and reports the TCP quality of their links to the node.
-    fn send_pulses(&mut self) {
-        for pulse in self.cx.service.node_mut().take_pulses() {
-            self.cx.peers.send_pulse(&pulse);
-            if let Some(quality) = self.cx.peers.measure(pulse.to) {
-                self.cx.service.node_mut().set_tcp_quality(pulse.to, quality);
+    /// For each pulse, it also reports the TCP quality of its link to the node.
+    fn send_pulses_and_notices(&mut self) {
+        let (node, peers) = (self.cx.service.node_mut(), &mut self.cx.peers);
+        for pulse in node.take_pulses() {
+            peers.send_pulse(&pulse);
+            if let Some(quality) = peers.measure(pulse.to) {
+                node.set_tcp_quality(pulse.to, quality);
             }
+        }
+        for (to, notice) in node.take_notices() {
+            peers.send_notice(to, &notice);
         }
     }
 
@@ -532,12 +525,8 @@ impl EventLoop {
 
     /// Reads the links, and passes their events to the node.
     fn serve_peers(&mut self) -> Result<(), End> {
-        self.cx.peers.turn(
-            self.cx.now,
-            self.cx.service.node(),
-            &mut self.scratch,
-            &mut self.happened,
-        );
+        let Context { now, service, peers, .. } = &mut self.cx;
+        peers.turn(*now, service.node(), &mut self.scratch, &mut self.happened);
         if self.happened.is_empty() {
             return Ok(());
         }
@@ -551,29 +540,26 @@ impl EventLoop {
                 membership::log_link(&self.cx, facts);
             }
 
+            let node = self.cx.service.node_mut();
             match peer_event {
                 Happened::Event(event) => self.cx.step(read_at, event),
-                Happened::Died(peer) => self.cx.service.node_mut().peer_died(read_at, peer),
+                Happened::Died(peer) => node.peer_died(read_at, peer),
                 Happened::Called { report: Report::Offered(_), .. }
                 | Happened::Survey { survey: Survey { asker: None, .. }, .. }
                     if self.stopping.is_asked() => {}
                 Happened::Called { report, address, cluster } => {
                     founding::take_call(&mut self.cx, read_at, report, &address, cluster)?
                 }
-                Happened::Outdated(since) => {
-                    self.cx.service.node_mut().refused_as_outdated(read_at, since)
-                }
+                Happened::Outdated(since) => node.refused_as_outdated(read_at, since),
                 Happened::Pulse { from, pulse, is_returned } => {
-                    self.cx.service.node_mut().receive_pulse(read_at, from, pulse, is_returned);
+                    node.receive_pulse(read_at, from, pulse, is_returned);
                 }
                 Happened::Notice { from, cluster, notice } => {
-                    self.cx.service.node_mut().receive_notice(read_at, from, cluster, notice);
+                    node.receive_notice(read_at, from, cluster, notice);
                 }
-                Happened::ListedRival(address) => {
-                    self.cx.service.node_mut().found_listed_rival(read_at, address)
-                }
-                Happened::Surveyed { token, asked: (node, address), reply } => {
-                    self.cx.service.node_mut().surveyed(read_at, token, (node, &address), &reply)
+                Happened::ListedRival(address) => node.found_listed_rival(read_at, address),
+                Happened::Surveyed { token, asked: (asked, address), reply } => {
+                    node.surveyed(read_at, token, (asked, &address), &reply)
                 }
                 Happened::Survey { token, survey } => {
                     founding::answer_survey(&mut self.cx, token, survey)?

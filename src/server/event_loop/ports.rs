@@ -10,7 +10,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 /// The sockets that are open before the node is.
 pub struct Ports {
-    /// The client port.
     pub listener: Listeners,
     /// The peer port; [`Peers`](peers::Peers) takes it.
     pub peer: Listeners,

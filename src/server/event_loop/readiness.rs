@@ -50,7 +50,8 @@ impl Readiness {
         }
         cx.system.report_ready(format!(
             "beachd ready node={} role={role} listen={listen} http={http} data={}",
-            cx.settings.node_id, cx.settings.data_dir
+            cx.node_id(),
+            cx.service.node().config().dir.display()
         ));
     }
 }

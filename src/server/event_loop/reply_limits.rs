@@ -11,10 +11,8 @@ use super::client_table::Clients;
 use super::context::Context;
 use crate::clients::client::{Client, ClientKey};
 use crate::observation::limit_hits::Limit;
-use beachdb_base::limits::SMALL_READ_BYTES;
-use beachdb_base::limits::reserve_for_small;
-use beachdb_proto::Response;
-use beachdb_proto::found_bytes;
+use beachdb_base::limits::{SMALL_READ_BYTES, reserve_for_small};
+use beachdb_proto::{Response, found_bytes};
 
 /// While memory is short, a client may leave its replies unread for this long. It is short enough
 /// that a waiting read gets the memory before the default deadline.

@@ -2,7 +2,7 @@
 
 use super::client_table::{Clients, log_failed};
 use super::context::Context;
-use crate::clients::client::{Client, ClientKey};
+use crate::clients::client::ClientKey;
 use crate::observation::counters::CloseReason;
 use beachdb_base::trace::Stage;
 use beachdb_env::net::{MAX_BATCH_SOCKETS, Network, Operation};
@@ -40,11 +40,9 @@ fn send_together(
         return Vec::new();
     }
 
-    let outputs = keys
-        .iter()
-        .take(MAX_BATCH_SOCKETS)
-        .map_while(|key| clients.get(*key).and_then(Client::for_small_write));
-    let mut sends = Vec::with_capacity(keys.len().min(MAX_BATCH_SOCKETS));
+    let keys = &keys[..keys.len().min(MAX_BATCH_SOCKETS)];
+    let outputs = keys.iter().map_while(|key| clients.get(*key)?.for_small_write());
+    let mut sends = Vec::with_capacity(keys.len());
     sends.extend(outputs.map(|(socket, bytes)| Operation::Send(socket, bytes)));
     if sends.len() < 2 { Vec::new() } else { network.run_batch(&mut sends) }
 }
@@ -59,11 +57,8 @@ fn send(cx: &mut Context, clients: &mut Clients, key: ClientKey, batched: io::Re
         // A socket reports its error only once.
         Err(e) if !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Err(e),
         batched => {
-            output.advance(if beachdb_base::planted!(BatchSendsTwice) {
-                0
-            } else {
-                batched.unwrap_or(0)
-            });
+            let forgets = beachdb_base::planted!(BatchSendsTwice);
+            output.advance(if forgets { 0 } else { batched.unwrap_or(0) });
             output.write_to(&mut client.socket).and_then(|_| client.socket.push())
         }
     };

@@ -5,7 +5,7 @@
 use super::client_table::log_failed;
 use super::dispatcher::Dispatcher;
 use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET, queue_limits, reply_limits};
-use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
+use crate::clients::client::{ClientKey, SMALL_READ_BYTES};
 use crate::clients::login_delays::WaitingLogin;
 use crate::observation::counters::CloseReason;
 use crate::observation::limit_hits::Limit;
@@ -65,18 +65,12 @@ impl EventLoop {
         self.is_behind = !waiting.is_empty() || self.cx.clock.now().since(began) >= TURN_BUDGET;
         // Then the connections with more requests get further rounds, while time is left.
         while self.cx.clock.now().since(began) < TURN_BUDGET {
-            let open = |key: &ClientKey| {
-                self.clients.get(*key).filter(|client| client.lingering.is_none())
-            };
-            if !self
-                .clients
-                .ready
-                .iter()
-                .filter_map(open)
-                .any(|client| client.connection.wants_another_round())
-            {
+            let open = |key: &ClientKey| self.clients.get(*key).filter(|it| it.lingering.is_none());
+            let mut ready = self.clients.ready.iter().filter_map(open);
+            if !ready.any(|client| client.connection.wants_another_round()) {
                 break;
             }
+
             let has_more =
                 |key: &ClientKey| open(key).is_some_and(|client| client.connection.can_resume());
             let (round, rest): (Vec<_>, Vec<_>) =
@@ -123,15 +117,11 @@ impl EventLoop {
         if keys.len() < 2 || !self.cx.network.has_batches() || self.is_behind {
             return Vec::new();
         }
-        let sockets = keys
-            .iter()
-            .take(MAX_BATCH_SOCKETS)
-            .map_while(|key| self.clients.get(*key).and_then(Client::for_small_read));
+        let keys = &keys[..keys.len().min(MAX_BATCH_SOCKETS)];
+        let sockets = keys.iter().map_while(|key| self.clients.get(*key)?.for_small_read());
         let buffers = self.scratch.as_chunks_mut::<SMALL_READ_BYTES>().0;
-        let mut reads = Vec::with_capacity(keys.len().min(MAX_BATCH_SOCKETS));
-        reads.extend(
-            sockets.zip(buffers).map(|(socket, buffer)| Operation::Receive(socket, buffer)),
-        );
+        let mut reads = Vec::with_capacity(keys.len());
+        reads.extend(sockets.zip(buffers).map(|(socket, to)| Operation::Receive(socket, to)));
         if reads.len() < 2 { Vec::new() } else { self.cx.network.run_batch(&mut reads) }
     }
 

@@ -219,9 +219,7 @@ fn assemble(
     let config = Given::default().load(&*env.disk).unwrap();
     let logging = Logging::unused(Arc::clone(&env.clock));
     let settings = LoopConfig {
-        node_id: 1,
         reloader: Reloader::new(Given::default(), config, logging, Arc::clone(&env.disk)),
-        data_dir: String::new(),
         prints_ready: true,
         on_terminal: false,
         tls: TlsConfig::new(Default::default(), Arc::clone(&env.disk), tls),

@@ -14,10 +14,8 @@ use beachdb_env::Lane;
 use beachdb_etcd::Condition;
 use beachdb_page::live::{self, Composer, Received, Records};
 use beachdb_page::traffic::Traffic;
-use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::ReportFrame;
-use beachdb_proto::{ErrorCode, Opcode, Response};
-use beachdb_proto::{Refusal, Reply};
+use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Refusal, Reply, Response};
 use bytes::Bytes;
 use std::io;
 use std::net::SocketAddr;
@@ -107,7 +105,7 @@ impl Website {
             let asked: Vec<_> = cx.peers.reporters().filter(is_member).collect();
             let request = ReportFrame { json: Bytes::new() };
             asked.iter().for_each(|to| cx.peers.send_report(*to, &request));
-            let own = Received { from: cx.settings.node_id, json, between_ms: (wall_ms, wall_ms) };
+            let own = Received { from: cx.node_id(), json, between_ms: (wall_ms, wall_ms) };
             self.rounds.begin(cx.now, own, &asked);
         }
         cx.peers.flush(cx.now);

@@ -28,19 +28,15 @@ const DAY_S: u64 = 86_400;
 /// The log warns of a certificate that has fewer days left when it is read.
 const WARN_DAYS: u64 = 14;
 
-/// The files with the certificates of both ports.
+/// The files with the certificates of both ports. `None` turns the TLS of a port off.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TlsFiles {
-    /// The files of the client port. `None` turns its TLS off.
     pub client: Option<ClientPort>,
-    /// The files of the peer port. `None` turns its TLS off.
     pub peer: Option<PeerPort>,
 }
 
-/// The TLS files of the client port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientPort {
-    /// The server's certificate and key.
     pub identity: Identity,
     /// The CA that must have signed the certificates of clients; none: clients need no certificate.
     pub client_ca: Option<PathBuf>,
@@ -48,7 +44,6 @@ pub struct ClientPort {
     pub client_crl: Option<PathBuf>,
 }
 
-/// The TLS files of the peer port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerPort {
     /// The node's certificate and key, for both dialed and accepted connections.
@@ -113,14 +108,11 @@ impl PeerTls {
 /// The loaded certificates of both ports.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates {
-    /// Of the client port.
     pub client: Option<ServerTls>,
-    /// Of the peer port.
     pub peer: Option<PeerTls>,
 }
 
 impl Certificates {
-    /// When they expire.
     pub fn expiry(&self) -> CertificateExpiry {
         let client = self.client.as_ref().and_then(ServerTls::not_after_s);
         let peer = self.peer.as_ref().and_then(|tls| tls.server.not_after_s());
@@ -155,13 +147,9 @@ impl Certificates {
 impl TlsFiles {
     /// Checks that the node's own certificates are valid now.
     pub fn check_dates(&self, disk: &dyn Disk) -> Result<(), TlsError> {
-        let client = self.client.as_ref();
-        let peer = self.peer.as_ref();
-        let identities = [client.map(|port| &port.identity), peer.map(|port| &port.identity)];
-        identities
-            .into_iter()
-            .flatten()
-            .try_for_each(|own| check_dates(disk, &own.cert, wall_clock()))
+        let client = self.client.iter().map(|port| &port.identity);
+        let peer = self.peer.iter().map(|port| &port.identity);
+        client.chain(peer).try_for_each(|own| check_dates(disk, &own.cert, wall_clock()))
     }
 
     /// A hash of their contents.
@@ -177,17 +165,14 @@ impl TlsFiles {
         beachdb_tls::fingerprint(disk, all.map(PathBuf::as_path))
     }
 
-    /// Reads all of them.
     pub(crate) fn load(
         &self,
         disk: &dyn Disk,
         options: &TlsOptions,
     ) -> Result<Certificates, TlsError> {
         let client = |port: &ClientPort| {
-            let clients = port
-                .client_ca
-                .as_deref()
-                .map(|ca| Clients { crl: port.client_crl.as_deref(), ..Clients::of(ca) });
+            let crl = port.client_crl.as_deref();
+            let clients = port.client_ca.as_deref().map(|ca| Clients { ca, crl, name: None });
             ServerTls::load(disk, &port.identity, clients, &options.client)
                 .map(|tls| tls.with_protocols(&["h2", "http/1.1"]))
         };
@@ -253,7 +238,6 @@ pub(crate) struct TlsConfig {
 }
 
 impl TlsConfig {
-    /// Whether the peer port uses TLS.
     pub(crate) const fn has_peer_tls(&self) -> bool {
         self.files.peer.is_some()
     }
@@ -348,10 +332,9 @@ impl TlsConfig {
             let fingerprint = files.fingerprint(&*disk, &options);
             let is_due = is_requested || fingerprint != loaded && fingerprint == seen;
             let certificates = is_due.then(|| {
-                files
-                    .check_dates(&*disk)
-                    .and(options.check_dates(&*disk))
-                    .and_then(|()| files.load(&*disk, &options))
+                files.check_dates(&*disk)?;
+                options.check_dates(&*disk)?;
+                files.load(&*disk, &options)
             });
             Reading { fingerprint, certificates, is_requested }
         })

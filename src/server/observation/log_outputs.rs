@@ -1,7 +1,6 @@
 //! [`Outputs`]: the destinations of the process log.
 
-use crate::config::etcd_flags;
-use crate::config::{Config, settings};
+use crate::config::{Config, etcd_flags, settings};
 use beachdb_env::os::special_files::append;
 use std::io::{self, IsTerminal, Write};
 

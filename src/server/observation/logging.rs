@@ -15,8 +15,7 @@
 
 use super::log_outputs::Outputs;
 use crate::config::Config;
-use beachdb_base::Nanos;
-use beachdb_base::RegionId;
+use beachdb_base::{Nanos, RegionId};
 use beachdb_env::os::{self, OsJobs};
 use beachdb_env::{Clock, JobOutput, Jobs, Lane};
 use beachdb_proto::text::without_controls;
@@ -94,7 +93,9 @@ impl Logging {
     /// There is one already.
     pub fn start(config: &Config, clock: Arc<dyn Clock>) -> Result<Self, log::SetLoggerError> {
         let filter = &config.log();
-        let logging = Self::new(filter, clock, Outputs::of(config)).install(filter)?;
+        let logging = Self::new(filter, clock, Outputs::of(config));
+        log::set_boxed_logger(Box::new(logging.clone()))?;
+        logging.set_filter(filter);
         log::info!("start: beachd version={:?}", beachdb_version::TEXT);
         Ok(logging)
     }
@@ -102,12 +103,6 @@ impl Logging {
     /// A log that receives no lines. A server uses it if it does not own its process.
     pub(crate) fn unused(clock: Arc<dyn Clock>) -> Self {
         Self::new("off", clock, Outputs::default())
-    }
-
-    fn install(self, filter: &str) -> Result<Self, log::SetLoggerError> {
-        log::set_boxed_logger(Box::new(self.clone()))?;
-        self.set_filter(filter);
-        Ok(self)
     }
 
     fn new(filter: &str, clock: Arc<dyn Clock>, outputs: Outputs) -> Self {
@@ -222,7 +217,6 @@ impl Lines {
         Self { jobs, clock, is_stuck: false, lost: Arc::default(), outputs: Arc::default() }
     }
 
-    /// How many wait.
     fn waiting(&self) -> usize {
         self.jobs.poll(&mut Vec::new());
         self.jobs.outstanding()

@@ -20,8 +20,7 @@
 use beachdb_base::ReplicaId;
 use beachdb_base::dump::{self, DumpHeader, DumpReason};
 use beachdb_base::recorder::TraceReader;
-use beachdb_env::os;
-use beachdb_env::{Clock, Disk, IoResult, OpenMode};
+use beachdb_env::{Clock, Disk, IoResult, OpenMode, os};
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,13 +36,9 @@ const PANIC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Writes the events of a node to files. Any thread may use it.
 #[derive(Clone)]
 pub struct Dumper {
-    /// The node.
     pub replica: ReplicaId,
-    /// Its data directory.
     pub dir: PathBuf,
-    /// The ring of its events.
     pub events: TraceReader,
-    /// The clock of the events.
     pub clock: Arc<dyn Clock>,
     /// The disk without its reserve, which a dump must not use.
     pub disk: Arc<dyn Disk>,

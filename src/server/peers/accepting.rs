@@ -12,9 +12,8 @@ use beachdb_base::Nanos;
 use beachdb_env::net::Stream;
 use beachdb_node::Node;
 use beachdb_node::handshake::{self, Verdict};
-use beachdb_proto::SurveyReply;
 use beachdb_proto::peer::{Lane, PeerHello};
-use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, SurveyReply};
 use std::net::SocketAddr;
 
 /// Connections accepted in one turn.

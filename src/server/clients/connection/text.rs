@@ -11,9 +11,8 @@ use crate::clients::in_flight::Unanswered;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_INLINE_BYTES;
 use beachdb_etcd::AuditEvent;
-use beachdb_proto::ScanHint;
 use beachdb_proto::inline::{self, InlineCommand, InlineError, InlineRequest};
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response, ScanHint};
 
 /// The request id of a command that follows no other one in flight.
 pub(super) const INLINE_ID: u64 = 0;

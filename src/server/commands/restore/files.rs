@@ -1,17 +1,16 @@
 //! The restore and the check of a file: a backup of BeachDB, or a snapshot of etcd.
 
 use super::mark_lineage;
-use beachdb_archive::FileReader;
 use beachdb_archive::backup::{MAGIC, Origin, Section};
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::AccessChange;
 use beachdb_base::timeline::{Choice, show_time};
 use beachdb_engine::BulkLoad;
-use beachdb_env::{Clock, Env, File, IoResult, OpenMode, Random};
+use beachdb_env::{Clock, Env, File, OpenMode, Random};
 use beachdb_etcd::{SnapshotFile, Source, StoredChange, is_snapshot};
 use beachdb_node::import_members;
 use beachdb_node::{BackupFile, ImportedState, RestoreError, RestoreOptions, RestorePlan};
-use std::io::{Cursor, Read};
+use std::io::{self, BufReader, Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,23 +50,9 @@ struct Reported {
     progress: Progress,
 }
 
-impl std::fmt::Debug for Reported {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.file.fmt(f)
-    }
-}
-
-impl File for Reported {
-    fn path(&self) -> &Path {
-        self.file.path()
-    }
-
-    fn len(&self) -> IoResult<u64> {
-        Ok(self.len)
-    }
-
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> IoResult<usize> {
-        let read = self.read.fetch_add(into.len() as u64, Ordering::Relaxed);
+impl Reported {
+    fn count(&self, bytes: usize) {
+        let read = self.read.fetch_add(bytes as u64, Ordering::Relaxed);
         self.progress.show(|| {
             let (verb, done) = match read.checked_sub(self.len) {
                 None => ("checked", read),
@@ -75,19 +60,15 @@ impl File for Reported {
             };
             format!("{verb} {} of {} MiB", done >> 20, self.len >> 20)
         });
-        self.file.read_at(offset, into)
     }
+}
 
-    fn write_at(&self, offset: u64, data: &[u8]) -> IoResult<()> {
-        self.file.write_at(offset, data)
-    }
-
-    fn set_len(&self, len: u64) -> IoResult<()> {
-        self.file.set_len(len)
-    }
-
-    fn sync_data(&self) -> IoResult<()> {
-        self.file.sync_data()
+/// A backup is read once from its start, so the count is also the offset.
+impl Read for Reported {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let len = self.file.read_at(*self.read.get_mut(), into).map_err(|error| error.source)?;
+        self.count(len);
+        Ok(len)
     }
 }
 
@@ -97,7 +78,8 @@ impl Source for Reported {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), String> {
-        self.read_exact_at(offset, into).map_err(|error| error.to_string())
+        self.count(into.len());
+        self.file.read_exact_at(offset, into).map_err(|error| error.to_string())
     }
 }
 
@@ -116,10 +98,8 @@ fn open(env: &Env, path: &Path, report: fn(&str)) -> Result<Opened, String> {
     let backup = |input: Box<dyn Read>| Ok(Opened::Backup(BackupFile::open(input)?.into()));
     if let Some(pipe) = env.disk.open_pipe(path) {
         let (mut pipe, mut first) = (pipe.map_err(|error| error.to_string())?, Vec::new());
-        pipe.by_ref()
-            .take(FIRST_BYTES as u64)
-            .read_to_end(&mut first)
-            .map_err(|it| it.to_string())?;
+        let mut beginning = pipe.by_ref().take(FIRST_BYTES as u64);
+        beginning.read_to_end(&mut first).map_err(|error| error.to_string())?;
         return match &first[..] {
             [] => Err("the pipe is empty; check the command that writes to it".into()),
             it if it.starts_with(MAGIC) => backup(Box::new(Cursor::new(first).chain(pipe))),
@@ -137,7 +117,7 @@ fn open(env: &Env, path: &Path, report: fn(&str)) -> Result<Opened, String> {
     let (len, progress) = (file.len().map_err(failed)?, Progress::new(env, report));
     let file = Reported { file, len, read: AtomicU64::new(0), progress };
     match &first[..first_len] {
-        it if it.starts_with(MAGIC) => backup(Box::new(FileReader::buffered(Arc::new(file)))),
+        it if it.starts_with(MAGIC) => backup(Box::new(BufReader::new(file))),
         it if is_snapshot(it) => Ok(Opened::Etcd(file)),
         _ => Err(UNKNOWN_FORMAT.into()),
     }

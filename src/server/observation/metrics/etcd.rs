@@ -3,8 +3,7 @@
 use super::{Durations, Metric, Scrape, Value, collect::stage_times};
 use beachdb_base::NodeId;
 use beachdb_base::trace::Stage;
-use beachdb_etcd::{CallObserver, Code, GrpcMethod};
-use beachdb_etcd::{Version, WatchFigure};
+use beachdb_etcd::{CallObserver, Code, GrpcMethod, Version, WatchFigure};
 use beachdb_node::{EngineReport, Node};
 use beachdb_proto::documents::{Stats, Status};
 use beachdb_raft::Role;
