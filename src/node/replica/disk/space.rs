@@ -33,9 +33,9 @@
 //! old versions, so their snapshots are released whenever the low free space has halved again.
 //!
 //! The reserve of a small volume does not cover the largest write. A leader refuses a large put
-//! unless it has the [space to log and flush it](PutCost). A follower drops such a put, and counts
-//! as low until it has that space or a new leader. After five seconds, it logs the entry anyway if
-//! that has not been committed without it.
+//! unless it has the [space to log and flush it](space_needed). A follower drops such a put, and
+//! counts as low until it has that space or a new leader. After five seconds, it logs the entry
+//! anyway if that has not been committed without it.
 //!
 //! A dropped put blocks all later entries. So each follower reports its space for puts, and the
 //! leader [refuses](crate::requests::member_space) a put that the majority would drop. After a
@@ -171,24 +171,8 @@ impl Free {
 
 /// The free space that puts need: their size for the log, and again for their flush. The memtables
 /// are flushed first.
-#[derive(Clone, Copy)]
-struct PutCost {
-    memtable_bytes: u64,
-}
-
-impl PutCost {
-    fn of(core: &Core) -> Self {
-        Self { memtable_bytes: core.machine.memtable_bytes() }
-    }
-
-    const fn space_for(self, put_bytes: u64) -> u64 {
-        self.memtable_bytes + 2 * put_bytes
-    }
-
-    /// The inverse of [`PutCost::space_for`].
-    const fn puts_in(self, free_bytes: u64) -> u64 {
-        free_bytes.saturating_sub(self.memtable_bytes) / 2
-    }
+fn space_needed(core: &Core, put_bytes: u64) -> u64 {
+    core.machine.memtable_bytes() + 2 * put_bytes
 }
 
 /// The bytes of the sstables that are not known to be live.
@@ -365,7 +349,7 @@ impl Space {
 
         let before_stop = free.saturating_sub(self.kept_from_puts());
         let in_any_case = (self.low_log_bytes() / 4 * 3).saturating_sub(self.logged_while_low);
-        let flushable = PutCost::of(core).puts_in(free);
+        let flushable = free.saturating_sub(space_needed(core, 0)) / 2;
         before_stop.max(in_any_case).min(flushable.max(LARGE_WRITE_BYTES as u64 - 1))
     }
 
@@ -419,7 +403,7 @@ impl Space {
     /// Whether `bytes` of further entries can be logged and flushed. The reserve of a small volume
     /// does not cover the largest write.
     pub fn has_space_for(&self, core: &Core, bytes: u64) -> bool {
-        self.free_now(core).is_none_or(|free| free >= PutCost::of(core).space_for(bytes))
+        self.free_now(core).is_none_or(|free| free >= space_needed(core, bytes))
     }
 
     /// Whether a follower can log and flush an append that has this `large` entry. If not, it
@@ -427,7 +411,7 @@ impl Space {
     pub fn await_space(&mut self, core: &Core, term: Term, append: &Append, large: &Entry) -> bool {
         let Some(free) = self.free_now(core) else { return true };
         let logged = bytes_of(&append.entries);
-        let bytes = PutCost::of(core).space_for(logged) + bytes_of(&unapplied_entries(core));
+        let bytes = space_needed(core, logged) + bytes_of(&unapplied_entries(core));
         if free >= bytes {
             return true;
         }

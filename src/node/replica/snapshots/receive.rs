@@ -42,6 +42,7 @@ use beachdb_engine::InstallFault;
 use beachdb_env::{JobId, Lane};
 use beachdb_proto::documents::{ReceiveStatus, SnapshotReceiveCounters};
 use beachdb_raft as raft;
+use beachdb_raft::message::SnapshotOutcome::{Next, Refused};
 use beachdb_raft::message::{SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply};
 use beachdb_store::kv::SnapshotSink;
 use bytes::Bytes;
@@ -95,12 +96,6 @@ pub(crate) struct Receiver {
     /// Why the last snapshot was refused, until one is accepted.
     refusal: Option<String>,
     pub counters: SnapshotReceiveCounters,
-}
-
-/// The content of a reply to a chunk, without its address.
-enum ChunkReply {
-    Next(u64),
-    Refused(String),
 }
 
 impl Receiver {
@@ -183,17 +178,13 @@ impl Receiver {
         step: &mut Step<'_>,
         (to, transfer): TransferId,
         session: u64,
-        reply: ChunkReply,
+        outcome: SnapshotOutcome,
     ) {
-        let outcome = match reply {
-            ChunkReply::Next(offset) => SnapshotOutcome::Next { offset },
-            ChunkReply::Refused(reason) => {
-                log::warn!("snapshot: refused from={to} reason={reason:?}");
-                self.counters.refused += 1;
-                self.refusal = Some(reason.clone());
-                SnapshotOutcome::Refused { reason }
-            }
-        };
+        if let Refused { reason } = &outcome {
+            log::warn!("snapshot: refused from={to} reason={reason:?}");
+            self.counters.refused += 1;
+            self.refusal = Some(reason.clone());
+        }
         let reply = SnapshotReply { session, transfer, outcome };
         step.tell_raft(raft::Event::ReplyToChunk { to, reply });
     }
@@ -207,21 +198,21 @@ impl Receiver {
         split: &Splitting,
         from: ReplicaId,
         chunk: SnapshotChunk,
-    ) -> Option<ChunkReply> {
+    ) -> Option<SnapshotOutcome> {
         let id = (from, chunk.transfer);
 
         // 1. An install or a split cannot be interrupted. The sender of the snapshot that is being
         //    installed learns that all bytes have arrived.
         if let Some(installing) = &mut self.installing {
             if installing.id != id {
-                return Some(ChunkReply::Refused("another snapshot is being installed".to_owned()));
+                return Some(Refused { reason: "another snapshot is being installed".to_owned() });
             }
             installing.session = chunk.session;
-            return Some(ChunkReply::Next(installing.bytes));
+            return Some(Next { offset: installing.bytes });
         }
         if split.refuses_snapshots() {
             self.abandon();
-            return Some(ChunkReply::Refused(SPLITTING.to_owned()));
+            return Some(Refused { reason: SPLITTING.to_owned() });
         }
 
         // 2. Find the chunk's transfer, or begin a new one.
@@ -247,9 +238,9 @@ impl Receiver {
         if end > incoming.meta.bytes {
             let bytes = incoming.meta.bytes;
             self.abandon();
-            return Some(ChunkReply::Refused(format!(
-                "received data up to byte {end}, but the snapshot has {bytes} bytes"
-            )));
+            let reason =
+                format!("received data up to byte {end}, but the snapshot has {bytes} bytes");
+            return Some(Refused { reason });
         }
         if chunk.data.is_empty() && !incoming.is_complete() {
             // An empty chunk asks for the progress.
@@ -289,21 +280,21 @@ impl Receiver {
         now: Nanos,
         id: TransferId,
         chunk: &SnapshotChunk,
-    ) -> Result<(), ChunkReply> {
+    ) -> Result<(), SnapshotOutcome> {
         // Ask the sender to start over, unless this is the first chunk, with the description.
         let meta = match &chunk.meta {
             Some(meta) if chunk.offset == 0 => meta,
-            _ => return Err(ChunkReply::Next(0)),
+            _ => return Err(Next { offset: 0 }),
         };
         if !space.was_checked() {
             // This node has just started. It will know its free space when the sender retries.
-            return Err(ChunkReply::Next(0));
+            return Err(Next { offset: 0 });
         }
 
         // The new transfer replaces the old one, even if it is then refused.
         self.abandon();
-        self.check(core, space, meta).map_err(ChunkReply::Refused)?;
-        let sink = core.machine.begin_install(meta).map_err(ChunkReply::Refused)?;
+        self.check(core, space, meta).map_err(|reason| Refused { reason })?;
+        let sink = core.machine.begin_install(meta).map_err(|reason| Refused { reason })?;
 
         log::info!("snapshot: receiving entry={} bytes={} from={}", meta.index, meta.bytes, id.0);
         self.counters.started += 1;
@@ -395,16 +386,16 @@ impl Receiver {
                 let written = incoming.written;
                 let replies_twice =
                     std::mem::take(&mut incoming.has_hole) && incoming.queue.is_empty();
-                self.reply_to_chunk(step, id, session, ChunkReply::Next(written));
+                self.reply_to_chunk(step, id, session, Next { offset: written });
                 if replies_twice {
-                    self.reply_to_chunk(step, id, session, ChunkReply::Next(written));
+                    self.reply_to_chunk(step, id, session, Next { offset: written });
                 }
 
                 self.write_next(core, step, split);
             }
             Err(InstallFault::Refused(reason)) => {
                 self.abandon();
-                self.reply_to_chunk(step, id, session, ChunkReply::Refused(reason));
+                self.reply_to_chunk(step, id, session, Refused { reason });
             }
             Err(InstallFault::Fatal(error)) => {
                 self.abandon();
@@ -434,7 +425,7 @@ impl Receiver {
         // A split may have begun while the last chunks were written.
         if split.refuses_snapshots() {
             self.counters.abandoned += 1;
-            let refused = ChunkReply::Refused(SPLITTING.to_owned());
+            let refused = Refused { reason: SPLITTING.to_owned() };
             return self.reply_to_chunk(step, id, session, refused);
         }
 
@@ -446,7 +437,7 @@ impl Receiver {
     /// Reports to the sender that the state machine has refused the complete snapshot.
     pub fn install_failed(&mut self, step: &mut Step<'_>, reason: String) {
         if let Some(Installing { id, session, .. }) = self.installing.take() {
-            self.reply_to_chunk(step, id, session, ChunkReply::Refused(reason));
+            self.reply_to_chunk(step, id, session, Refused { reason });
         }
     }
 
@@ -465,10 +456,10 @@ impl Incoming {
     }
 
     /// The reply that reports the progress, unless a write in flight will send one anyway.
-    fn progress_reply(&self) -> Option<ChunkReply> {
+    fn progress_reply(&self) -> Option<SnapshotOutcome> {
         if self.writing.is_some() {
             return None;
         }
-        Some(ChunkReply::Next(self.written))
+        Some(Next { offset: self.written })
     }
 }

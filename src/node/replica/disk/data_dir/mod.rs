@@ -46,7 +46,6 @@ use beachdb_raft::{LogStore, Role};
 use beachdb_wal::LogKind;
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -221,11 +220,8 @@ impl LiveFiles {
         let tables = self.tables.iter().map(|number| engine.join(table_file_name(*number)));
         let segments = self.segments.iter().map(|id| raft.join(LogKind::RaftLog.file_name(*id)));
         let count = self.tables.len() + self.segments.len();
-        let mut named = String::new();
-        for (n, path) in tables.chain(segments).take(NAMED_FILES).enumerate() {
-            let comma = if n == 0 { "" } else { ", " };
-            write!(named, "{comma}{}", path.display()).expect("writing to a string");
-        }
+        let named = tables.chain(segments).take(NAMED_FILES).map(|path| path.display().to_string());
+        let named = named.collect::<Vec<_>>().join(", ");
         let more = if count > NAMED_FILES { ", …" } else { "" };
         let files = if count == 1 { "a file was" } else { "files were" };
         format!(
