@@ -55,6 +55,11 @@ pub struct IoError {
 }
 
 impl IoError {
+    /// The failure of the system call `op` on `path`.
+    #[doc(hidden)]
+    pub fn new(op: &'static str, path: &Path, offset: Option<u64>, source: io::Error) -> Self {
+        Self { op, path: path.to_path_buf(), offset, source }
+    }
     /// The kind of the operating system's error.
     #[must_use]
     pub fn kind(&self) -> io::ErrorKind {
@@ -267,15 +272,9 @@ pub trait File: Send + Sync + fmt::Debug {
         if got == buf.len() {
             return Ok(());
         }
-        Err(IoError {
-            op: "read",
-            path: self.path().to_path_buf(),
-            offset: Some(offset),
-            source: io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                format!("wanted {} bytes, the file has {got}", buf.len()),
-            ),
-        })
+        let why = format!("wanted {} bytes, the file has {got}", buf.len());
+        let source = io::Error::new(io::ErrorKind::UnexpectedEof, why);
+        Err(IoError::new("read", self.path(), Some(offset), source))
     }
 }
 

@@ -68,11 +68,11 @@ use beachdb_raft::{
     ReadEntries, take_entries,
 };
 use beachdb_wal::recovery::Visit;
-use beachdb_wal::retire_segments;
 use beachdb_wal::segment::SegmentReader;
 use beachdb_wal::{
-    AppendId, GroupDone, GroupJob, LogKind, MARK_EVERY_BYTES, MaintenanceDone, MaintenanceJob,
-    Options, RECORD_HEADER_BYTES, Record, RecordKind, RecoveryReport, WalError, Writer,
+    AppendId, Contents, GroupDone, GroupJob, LogKind, MARK_EVERY_BYTES, MaintenanceDone,
+    MaintenanceJob, Options, RECORD_HEADER_BYTES, Record, RecordKind, RecoveryReport, WalError,
+    Writer,
 };
 use bytes::Bytes;
 use committed::Committed;
@@ -93,6 +93,8 @@ const SPARE_RETRY_NS: u64 = 1_000_000_000;
 /// done so.
 const COMMIT_RECORD_DELAY_NS: u64 = 100_000_000;
 
+/// The offset of the payload in a record.
+const PAYLOAD: u64 = RECORD_HEADER_BYTES as u64;
 /// The advice in the error about an impossible index, term, or membership.
 const IMPOSSIBLE_ADVICE: &str = "BeachDB never writes such a record; keep the file, inspect it with wal_dump, and \
     restore the directory from a backup; on a member of a cluster, run beachd rejoin instead";
@@ -195,17 +197,13 @@ impl RaftLog {
         let (replay, (writer, report)) = Replay::run(env, dir, None, |options, visit| {
             beachdb_wal::open(&env.disk, Options { segment_bytes, ..options }, visit)
         })?;
-        let (shape, memberships, recovery) = replay.finish(dir, &writer, report)?;
-        let hard_state = recovery.hard_state;
-        let last = recovery.last;
+        let contents = writer.contents(report);
+        let (shape, memberships, recovery) = replay.finish(&contents)?;
+        let RaftLogRecovery { hard_state, first, last, .. } = recovery;
         let expected = "a commit index and the log's end of format 1, 24 bytes";
-        let commit_record = read_state(dir, &writer, SLOT_COMMIT, expected, decode_commit)?;
-        log::info!(
-            "log: opened first={} last={} report={:?}",
-            recovery.first,
-            last.0,
-            recovery.report.to_string()
-        );
+        let commit_record = read_state(dir, &contents, SLOT_COMMIT, expected, decode_commit)?;
+        let report = recovery.report.to_string();
+        log::info!("log: opened first={first} last={} report={report:?}", last.0);
         let log = Self {
             env: env.clone(),
             dir: dir.to_path_buf(),
@@ -522,14 +520,10 @@ impl LogStore for RaftLog {
         // Plan enough parts to fill `max_bytes`, even with small entries. Do not plan the whole
         // range, which may span gigabytes.
         let most = 4 * (max_bytes / MARK_EVERY_BYTES + 1);
-        let parts: Vec<(PathBuf, Mark, LogIndex)> = self
-            .shape
-            .plan(lo, hi, most)
-            .into_iter()
-            .map(|(mark, end)| {
-                (files.get(&mark.pos.segment()).cloned().unwrap_or_default(), mark, end)
-            })
-            .collect();
+        let mut parts = Vec::new();
+        for (mark, end) in self.shape.plan(lo, hi, most) {
+            parts.push((files.get(&mark.pos.segment()).cloned().unwrap_or_default(), mark, end));
+        }
         let disk = Arc::clone(&self.env.disk);
         let released_to = Arc::clone(&self.released_to);
         Box::new(move || {
@@ -571,7 +565,7 @@ impl LogStore for RaftLog {
 
     fn retire_segments(&mut self) -> LogIndex {
         // A segment may hold truncated entries, whose indexes are above the last one.
-        let highest = LogIndex(retire_segments(&mut self.writer));
+        let highest = LogIndex(self.writer.retire_segments());
 
         // This record begins the new segment, even if the log is idle or already released.
         let baseline = self.shape.baseline();
@@ -695,22 +689,6 @@ fn read_entries(
     Ok(out)
 }
 
-/// The state slots and the next index of a WAL, whether it was opened for writing or only read.
-trait Slots {
-    fn state(&self, slot: u64) -> Option<(u64, &[u8])>;
-    fn next_index(&self) -> u64;
-}
-
-impl Slots for Writer {
-    fn state(&self, slot: u64) -> Option<(u64, &[u8])> {
-        Self::state(self, slot)
-    }
-
-    fn next_index(&self) -> u64 {
-        Self::next_index(self)
-    }
-}
-
 /// Rebuilds the shape from the records of a recovery.
 #[derive(Default)]
 struct Replay {
@@ -719,14 +697,16 @@ struct Replay {
     memberships: MembershipHistory,
     first: Option<LogIndex>,
     expected: Option<LogIndex>,
-    gap: Option<(LogIndex, LogIndex)>,
+    /// The error that has stopped the replay, if the WAL has no such error.
+    gap: Option<RaftLogError>,
     users_changed: LogIndex,
     /// The last entry in the engine's sstables, if the log may have been cut short.
     applied: Option<(LogIndex, Term)>,
 }
 
 impl Replay {
-    /// Replays the log in `dir` with `read`. Its options name the first index that is needed.
+    /// Replays the log in `dir` with `read`. Its options name the first index that is needed, and
+    /// accept a cut if `applied` is given.
     fn run<T>(
         env: &Env,
         dir: &Path,
@@ -735,10 +715,12 @@ impl Replay {
     ) -> Result<(Self, T), RaftLogError> {
         let replay_from = |needed_from| {
             let mut replay = Self { dir: dir.to_path_buf(), applied, ..Self::default() };
-            let options = Options { needed_from, ..Options::new(LogKind::RaftLog, dir) };
+            let accepts_cut = applied.is_some();
+            let options =
+                Options { needed_from, accepts_cut, ..Options::new(LogKind::RaftLog, dir) };
             match read(options, &mut |record| replay.add(&record)) {
                 Ok(output) => Ok((replay, output)),
-                Err(error) => Err(replay.explain(error)),
+                Err(error) => Err(replay.gap.unwrap_or_else(|| error.into())),
             }
         };
 
@@ -758,15 +740,20 @@ impl Replay {
         match record.kind {
             RecordKind::Data => {
                 if let Some(expected) = self.expected.filter(|&expected| expected != index) {
-                    self.gap = Some((expected, index));
-                    return Err(WalError::Refused {
-                        path: PathBuf::new(),
-                        pos: record.pos,
-                        reason: format!("expected entry {expected}, found {index}"),
-                    });
+                    let dir = self.dir.clone();
+                    self.gap = Some(RaftLogError::Gap { dir: dir.clone(), expected, found: index });
+                    let reason = format!("expected entry {expected}, found {index}");
+                    return Err(WalError::Refused { path: dir, pos: record.pos, reason });
                 }
                 self.first.get_or_insert(index);
-                self.add_membership(index, record)?;
+                match Membership::from_entry(record.payload) {
+                    Some(Ok(membership)) => self.memberships.push(index, membership),
+                    Some(Err(error)) => {
+                        let found = format!("an invalid one: {error}");
+                        return Err(self.impossible(record, PAYLOAD, "a membership".into(), found));
+                    }
+                    None => {}
+                }
                 if changes_users(record.payload) {
                     self.users_changed = index;
                 }
@@ -789,78 +776,53 @@ impl Replay {
         Ok(())
     }
 
-    /// Converts the WAL's error, and reports a gap if that is what stopped the replay.
-    fn explain(&self, error: WalError) -> RaftLogError {
-        match (error, self.gap) {
-            (WalError::Refused { .. }, Some((expected, found))) => {
-                RaftLogError::Gap { dir: self.dir.clone(), expected, found }
-            }
-            (error, _) => error.into(),
-        }
-    }
-
-    fn add_membership(&mut self, index: LogIndex, record: &Record<'_>) -> Result<(), WalError> {
-        match Membership::from_entry(record.payload) {
-            None => Ok(()),
-            Some(Ok(membership)) => {
-                self.memberships.push(index, membership);
-                Ok(())
-            }
-            Some(Err(error)) => Err(WalError::Corrupt {
-                path: self.dir.join(LogKind::RaftLog.file_name(record.pos.segment())),
-                offset: record.pos.offset() + RECORD_HEADER_BYTES as u64,
-                expected: "a membership".into(),
-                found: format!("an invalid one: {error}"),
-                advice: IMPOSSIBLE_ADVICE,
-            }),
-        }
-    }
-
     /// Refuses an index or term so large that it could overflow. A valid checksum does not prove
     /// that the value is correct.
     fn check_limits(&self, record: &Record<'_>) -> Result<(), WalError> {
-        let at = record.pos.offset();
-        let payload = RECORD_HEADER_BYTES as u64;
-        let numbers = match (record.kind, record.index) {
-            (RecordKind::Data, index) => [(16, "an index", index), (24, "a term", record.aux)],
-            (RecordKind::Truncate, index) => [(16, "an index", index), (24, "a term", 0)],
+        let check = |offset, what: &str, number: u64| {
+            if number <= MAX_STORED_INDEX {
+                return Ok(());
+            }
+            let expected = format!("{what} of at most {MAX_STORED_INDEX}");
+            Err(self.impossible(record, offset, expected, number.to_string()))
+        };
+        let Record { kind, index, aux, payload, .. } = *record;
+        match (kind, index) {
+            (RecordKind::Data, _) => check(16, "an index", index).and(check(24, "a term", aux)),
+            (RecordKind::Truncate, _) => check(16, "an index", index),
             (RecordKind::State, SLOT_BASELINE) => {
-                let baseline = decode_baseline(record.aux, record.payload);
-                let (index, term) = baseline.unwrap_or_default();
-                [(payload, "a baseline index", index.0), (payload + 8, "a baseline term", term.0)]
+                let (index, term) = decode_baseline(aux, payload).unwrap_or_default();
+                check(PAYLOAD, "a baseline index", index.0)?;
+                check(PAYLOAD + 8, "a baseline term", term.0)
             }
             (RecordKind::State, SLOT_HARD_STATE) => {
-                let term = decode_hard_state(record.aux, record.payload).unwrap_or_default().term;
-                [(payload, "a term", term.0), (payload, "a term", 0)]
+                check(PAYLOAD, "a term", decode_hard_state(aux, payload).unwrap_or_default().term.0)
             }
             (RecordKind::State, SLOT_MEMBERSHIP) => {
-                let found = decode_membership(record.aux, record.payload).unwrap_or_default();
-                [(payload, "a membership's index", found.0.0), (payload, "an index", 0)]
+                let (index, _) = decode_membership(aux, payload).unwrap_or_default();
+                check(PAYLOAD, "a membership's index", index.0)
             }
-            (RecordKind::State | RecordKind::Group, _) => return Ok(()),
-        };
-        match numbers.into_iter().find(|&(_, _, number)| number > MAX_STORED_INDEX) {
-            None => Ok(()),
-            Some((offset, what, found)) => Err(WalError::Corrupt {
-                path: self.dir.join(LogKind::RaftLog.file_name(record.pos.segment())),
-                offset: at + offset,
-                expected: format!("{what} of at most {MAX_STORED_INDEX}"),
-                found: found.to_string(),
-                advice: IMPOSSIBLE_ADVICE,
-            }),
+            (RecordKind::State | RecordKind::Group, _) => Ok(()),
         }
+    }
+
+    /// The error for an impossible value at offset `at` of `record`.
+    fn impossible(&self, record: &Record, at: u64, expected: String, found: String) -> WalError {
+        let path = self.dir.join(LogKind::RaftLog.file_name(record.pos.segment()));
+        let offset = record.pos.offset() + at;
+        WalError::Corrupt { path, offset, expected, found, advice: IMPOSSIBLE_ADVICE }
     }
 
     /// Joins what was replayed with the hard state, the baseline, and the membership there.
     fn finish(
         mut self,
-        dir: &Path,
-        slots: &dyn Slots,
-        report: RecoveryReport,
+        slots: &Contents,
     ) -> Result<(Shape, MembershipHistory, RaftLogRecovery), RaftLogError> {
+        let dir = &self.dir.clone();
+        let next = LogIndex(slots.next_index);
         let expected = "a baseline of format 1, 16 bytes";
         let baseline = read_state(dir, slots, SLOT_BASELINE, expected, decode_baseline)?;
-        let baseline = self.baseline_after_cut(baseline.unwrap_or_default(), slots);
+        let baseline = self.baseline_after_cut(baseline.unwrap_or_default(), next);
         let mut memberships = MembershipHistory::default();
         let expected = "an index and a membership of format 1";
         if let Some(first) = read_state(dir, slots, SLOT_MEMBERSHIP, expected, decode_membership)? {
@@ -871,7 +833,7 @@ impl Replay {
         memberships.extend(std::mem::take(&mut self.memberships));
         memberships.release(baseline.0);
         let users_changed = self.users_changed;
-        let shape = self.join_baseline(dir, slots, baseline)?;
+        let shape = self.join_baseline(baseline, next)?;
         let expected = "a hard state of format 1, 32 bytes";
         let hard_state = read_state(dir, slots, SLOT_HARD_STATE, expected, decode_hard_state)?;
         let mut hard_state = hard_state.unwrap_or_default();
@@ -883,28 +845,23 @@ impl Replay {
         }
         let expected = "a cluster's uid of format 1, 8 bytes";
         let cluster = read_state(dir, slots, SLOT_CLUSTER, expected, decode_cluster)?;
-        let kept = memberships.to_vec();
         let recovery = RaftLogRecovery {
             hard_state,
             first,
             last,
-            memberships: kept,
+            memberships: memberships.to_vec(),
             users_changed,
             cluster: cluster.unwrap_or_default(),
-            report,
+            report: slots.report.clone(),
         };
         Ok((shape, memberships, recovery))
     }
 
     /// The baseline of a log that has `recorded`. A cut can remove the record of a release whose
     /// segments are already gone. The log then begins later, if the engine has the earlier entries.
-    fn baseline_after_cut(
-        &self,
-        recorded: (LogIndex, Term),
-        slots: &dyn Slots,
-    ) -> (LogIndex, Term) {
+    fn baseline_after_cut(&self, recorded: (LogIndex, Term), next: LogIndex) -> (LogIndex, Term) {
         let Some(applied) = self.applied else { return recorded };
-        let first = self.first.unwrap_or(LogIndex(slots.next_index()));
+        let first = self.first.unwrap_or(next);
         if first <= recorded.0.next() || first > applied.0.next() {
             return recorded;
         }
@@ -918,14 +875,11 @@ impl Replay {
 
     fn join_baseline(
         mut self,
-        dir: &Path,
-        slots: &dyn Slots,
         baseline: (LogIndex, Term),
+        next: LogIndex,
     ) -> Result<Shape, RaftLogError> {
-        let gap =
-            |expected, found| Err(RaftLogError::Gap { dir: dir.to_path_buf(), expected, found });
+        let gap = |expected, found| Err(RaftLogError::Gap { dir: self.dir, expected, found });
         let Some(first) = self.first else {
-            let next = LogIndex(slots.next_index());
             if next > baseline.0.next() {
                 // The segment with the entries after the baseline is missing.
                 return gap(baseline.0.next(), next);
@@ -952,7 +906,7 @@ impl Replay {
 /// The contents of `slot`; `None` if it was never written.
 fn read_state<T>(
     dir: &Path,
-    slots: &dyn Slots,
+    slots: &Contents,
     slot: u64,
     expected: &'static str,
     decode: fn(u64, &[u8]) -> Option<T>,

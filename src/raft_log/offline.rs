@@ -3,15 +3,14 @@
 //! ([`node::Recovery`](beachdb_node::Recovery)).
 
 use super::mixed::has_two_logs;
-use super::{RaftLog, RaftLogError, RaftLogRecovery, Replay, Slots, shape::Shape};
+use super::{RaftLog, RaftLogError, RaftLogRecovery, Replay, shape::Shape};
 use super::{
     SLOT_BASELINE, SLOT_COMMIT, STATE_FORMAT, decode_baseline, decode_commit, encode_baseline,
 };
 use beachdb_base::{LogIndex, Term};
 use beachdb_env::{Disk, Env};
 use beachdb_raft::{Entry, LogView};
-use beachdb_wal::{self as wal, LogKind, Options, RecordKind};
-use beachdb_wal::{newest_state, open_remains, read_remains};
+use beachdb_wal::{self as wal, LogKind, Options, RecordKind, newest_state};
 use std::path::Path;
 
 /// A log on the disk, as [`RaftLog::open`] would find it. It has no entries in memory.
@@ -22,25 +21,13 @@ pub struct LogImage {
     pub recovery: RaftLogRecovery,
 }
 
-impl Slots for wal::Contents {
-    fn state(&self, slot: u64) -> Option<(u64, &[u8])> {
-        Self::state(self, slot)
-    }
-
-    fn next_index(&self) -> u64 {
-        self.next_index
-    }
-}
-
 impl LogImage {
     /// Reads the log in `dir`. Changes nothing. Blocks.
     ///
     /// # Errors
     /// Those of [`RaftLog::open`].
     pub fn read(env: &Env, dir: &Path) -> Result<Self, RaftLogError> {
-        let (replay, contents) =
-            Replay::run(env, dir, None, |options, visit| wal::read(&env.disk, &options, visit))?;
-        Self::new(dir, replay, &contents)
+        Ok(Self::new(env, dir, None)?.0)
     }
 
     /// Reads the log in `dir` as [`RaftLog::accept_cut`] would leave it, and returns whether it was
@@ -50,11 +37,7 @@ impl LogImage {
         dir: &Path,
         applied: (LogIndex, Term),
     ) -> Result<(Self, bool), RaftLogError> {
-        let (replay, (contents, was_cut)) =
-            Replay::run(env, dir, Some(applied), |options, visit| {
-                read_remains(&env.disk, &options, visit)
-            })?;
-        Ok((Self::new(dir, replay, &contents)?, was_cut))
+        Self::new(env, dir, Some(applied))
     }
 
     /// The index after the baseline of the log in `dir`, or 0 if it has released nothing. It is
@@ -68,13 +51,20 @@ impl LogImage {
         Ok(baseline.map_or(0, |(index, _)| index.0.saturating_add(1)))
     }
 
-    fn new(dir: &Path, replay: Replay, contents: &wal::Contents) -> Result<Self, RaftLogError> {
-        let (shape, _, recovery) = replay.finish(dir, contents, contents.report.clone())?;
+    fn new(
+        env: &Env,
+        dir: &Path,
+        applied: Option<(LogIndex, Term)>,
+    ) -> Result<(Self, bool), RaftLogError> {
+        let (replay, contents) =
+            Replay::run(env, dir, applied, |options, visit| wal::read(&env.disk, &options, visit))?;
+        let (shape, _, recovery) = replay.finish(&contents)?;
 
         // Even an outdated commit record is never too high.
         let record = contents.state(SLOT_COMMIT);
         let record = record.and_then(|(format, payload)| decode_commit(format, payload));
-        Ok(Self { shape, committed: record.unwrap_or_default().commit, recovery })
+        let committed = record.unwrap_or_default().commit;
+        Ok((Self { shape, committed, recovery }, contents.was_cut))
     }
 
     /// The log is committed at least up to here.
@@ -88,9 +78,10 @@ impl LogImage {
     pub fn read_after(env: &Env, dir: &Path, index: LogIndex) -> Result<Vec<Entry>, RaftLogError> {
         let mut entries = Vec::new();
         let needed_from = Self::needed_from(&*env.disk, dir)?;
-        read_remains(
+        let options = Options::new(LogKind::RaftLog, dir);
+        wal::read(
             &env.disk,
-            &Options { needed_from, ..Options::new(LogKind::RaftLog, dir) },
+            &Options { needed_from, accepts_cut: true, ..options },
             &mut |record| {
                 match record.kind {
                     RecordKind::Data if record.index > index.0 => entries.push(Entry {
@@ -137,11 +128,11 @@ impl RaftLog {
     ) -> Result<(), RaftLogError> {
         let (replay, (mut writer, report)) =
             Replay::run(env, dir, Some(applied), |options, visit| {
-                open_remains(&env.disk, options, visit)
+                wal::open(&env.disk, options, visit)
             })?;
 
         // The cut may have removed the record of the baseline.
-        let (shape, ..) = replay.finish(dir, &writer, report)?;
+        let (shape, ..) = replay.finish(&writer.contents(report))?;
         let baseline = encode_baseline(shape.baseline());
         writer.append(RecordKind::State, SLOT_BASELINE, STATE_FORMAT, &baseline);
         writer.sync_blocking()?;

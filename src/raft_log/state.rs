@@ -6,7 +6,6 @@ use super::CommitRecord;
 use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId, Term};
 use beachdb_raft::HardState;
 use beachdb_wal::WalError;
-use byteorder::{BigEndian, ByteOrder};
 use std::path::PathBuf;
 
 /// The slot of the hard state.
@@ -82,75 +81,59 @@ impl RaftLogError {
     }
 }
 
+fn encode_words(words: &[u64]) -> Vec<u8> {
+    words.iter().flat_map(|word| word.to_be_bytes()).collect()
+}
+
+/// The numbers of a state record that consists of exactly `N` of them.
+fn decode_words<const N: usize>(aux: u64, payload: &[u8]) -> Option<[u64; N]> {
+    let (words, []) = payload.as_chunks() else { return None };
+    let words = <[_; N]>::try_from(words).ok().filter(|_| aux == STATE_FORMAT)?;
+    Some(words.map(u64::from_be_bytes))
+}
+
 /// The payload of the hard state.
 #[must_use]
-pub fn encode_hard_state(state: HardState) -> [u8; 32] {
-    let mut out = [0; 32];
+pub fn encode_hard_state(state: HardState) -> Vec<u8> {
     let vote = state.vote.unwrap_or_default();
-    BigEndian::write_u64(&mut out[..8], state.term.0);
-    BigEndian::write_u64(&mut out[8..16], state.vote.is_some().into());
-    BigEndian::write_u64(&mut out[16..24], vote.node.0);
-    BigEndian::write_u64(&mut out[24..], vote.incarnation);
-    out
+    encode_words(&[state.term.0, state.vote.is_some().into(), vote.node.0, vote.incarnation])
 }
 
 /// The hard state in a record's payload; `None` when it is not one.
 #[must_use]
 pub fn decode_hard_state(aux: u64, payload: &[u8]) -> Option<HardState> {
-    if aux != STATE_FORMAT || payload.len() != 32 {
-        return None;
-    }
-    let replica = ReplicaId {
-        node: NodeId(BigEndian::read_u64(&payload[16..24])),
-        incarnation: BigEndian::read_u64(&payload[24..]),
-    };
-    let vote = match BigEndian::read_u64(&payload[8..16]) {
-        0 if replica == ReplicaId::default() => None,
-        1 => Some(replica),
+    let (term, vote) = match decode_words(aux, payload)? {
+        [term, 0, 0, 0] => (term, None),
+        [term, 1, node, incarnation] => (term, Some(ReplicaId { node: NodeId(node), incarnation })),
         _ => return None,
     };
-    Some(HardState { term: Term(BigEndian::read_u64(&payload[..8])), vote })
+    Some(HardState { term: Term(term), vote })
 }
 
 /// The payload of the baseline.
 #[must_use]
-pub fn encode_baseline((index, term): (LogIndex, Term)) -> [u8; 16] {
-    let mut out = [0; 16];
-    BigEndian::write_u64(&mut out[..8], index.0);
-    BigEndian::write_u64(&mut out[8..], term.0);
-    out
+pub fn encode_baseline((index, term): (LogIndex, Term)) -> Vec<u8> {
+    encode_words(&[index.0, term.0])
 }
 
 /// The baseline in a record's payload; `None` when it is not one.
 #[must_use]
 pub fn decode_baseline(aux: u64, payload: &[u8]) -> Option<(LogIndex, Term)> {
-    let valid = aux == STATE_FORMAT && payload.len() == 16;
-    valid.then(|| {
-        (LogIndex(BigEndian::read_u64(&payload[..8])), Term(BigEndian::read_u64(&payload[8..])))
-    })
+    let [index, term] = decode_words(aux, payload)?;
+    Some((LogIndex(index), Term(term)))
 }
 
 /// The payload of the commit record.
 #[must_use]
-pub fn encode_commit(record: CommitRecord) -> [u8; COMMIT_RECORD_BYTES] {
-    let mut out = [0; COMMIT_RECORD_BYTES];
-    BigEndian::write_u64(&mut out[..8], record.commit.0);
-    BigEndian::write_u64(&mut out[8..16], record.last.0.0);
-    BigEndian::write_u64(&mut out[16..], record.last.1.0);
-    out
+pub fn encode_commit(CommitRecord { commit, last: (index, term) }: CommitRecord) -> Vec<u8> {
+    encode_words(&[commit.0, index.0, term.0])
 }
 
 /// The commit record in a record's payload; `None` when it is not one.
 #[must_use]
 pub fn decode_commit(aux: u64, payload: &[u8]) -> Option<CommitRecord> {
-    let valid = aux == STATE_FORMAT && payload.len() == COMMIT_RECORD_BYTES;
-    valid.then(|| CommitRecord {
-        commit: LogIndex(BigEndian::read_u64(&payload[..8])),
-        last: (
-            LogIndex(BigEndian::read_u64(&payload[8..16])),
-            Term(BigEndian::read_u64(&payload[16..])),
-        ),
-    })
+    let [commit, index, term] = decode_words(aux, payload)?;
+    Some(CommitRecord { commit: LogIndex(commit), last: (LogIndex(index), Term(term)) })
 }
 
 /// The payload of the cluster.
@@ -162,8 +145,8 @@ pub const fn encode_cluster(cluster: ClusterUid) -> [u8; 8] {
 /// The cluster in a record's payload; `None` when it is not one.
 #[must_use]
 pub fn decode_cluster(aux: u64, payload: &[u8]) -> Option<ClusterUid> {
-    let uid = <[u8; 8]>::try_from(payload).ok().filter(|_| aux == STATE_FORMAT)?;
-    Some(ClusterUid(u64::from_be_bytes(uid))).filter(|cluster| !cluster.is_none())
+    let [uid] = decode_words(aux, payload)?;
+    Some(ClusterUid(uid)).filter(|cluster| !cluster.is_none())
 }
 
 /// The payload of the membership in force at the baseline and the index of the entry that set it.

@@ -365,12 +365,12 @@ fn a_missing_first_segment_is_a_gap() {
 #[test]
 fn numbers_without_headroom_for_the_next_one_are_refused_by_name() {
     const MAX: u64 = u64::MAX;
-    let baseline = |index, term| encode_baseline((LogIndex(index), Term(term))).to_vec();
+    let baseline = |index, term| encode_baseline((LogIndex(index), Term(term)));
     let members = encode_membership(LogIndex(MAX), &Membership::new());
     // Members of a version to come.
     let mut no_members = Membership::new().to_entry().to_vec();
     no_members[26] = 2;
-    let voted = encode_hard_state(HardState { term: Term(MAX), vote: None }).to_vec();
+    let voted = encode_hard_state(HardState { term: Term(MAX), vote: None });
     for (kind, index, aux, payload, what) in [
         (RecordKind::Data, MAX, 1, vec![], "an index"),
         (RecordKind::Data, MAX_STORED_INDEX + 1, 1, vec![], "an index"),

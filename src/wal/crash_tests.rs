@@ -409,7 +409,7 @@ fn small_log(close: bool) -> (SimDisk, Options, Oracle, LogPos) {
             writer.sync_blocking().unwrap();
         }
     }
-    let last = writer.last_group().unwrap();
+    let last = writer.last_group.unwrap();
     if close {
         writer.close_blocking().unwrap();
         oracle.durable = oracle.ops.len();

@@ -1,6 +1,6 @@
 //! The errors of a log. Each message says what to do next.
 
-use super::format::{LogPos, RECORD_HEADER_BYTES, RecordFault};
+use super::format::{LogPos, RECORD_HEADER_BYTES};
 use beachdb_base::limits::MAX_RECORD_BYTES;
 use beachdb_env::IoError;
 use std::path::{Path, PathBuf};
@@ -96,7 +96,7 @@ pub enum WalError {
 
 /// What to do about damage in a log. A member of a cluster must not use a backup, because it would
 /// forget votes and acknowledgements that it has sent since.
-pub(super) const ADVICE: &str = "synced data has changed; keep the file, inspect it with wal_dump, and restore the \
+const ADVICE: &str = "synced data has changed; keep the file, inspect it with wal_dump, and restore the \
     directory from a backup; on a member of a cluster, run beachd rejoin instead";
 
 impl WalError {
@@ -118,14 +118,8 @@ impl WalError {
         matches!(self, Self::Io(e) | Self::DiskFull { source: e } if e.is_simulated_crash())
     }
 
-    pub(super) fn corrupt(path: &Path, offset: u64, fault: RecordFault) -> Self {
-        Self::Corrupt {
-            path: path.to_path_buf(),
-            offset,
-            expected: fault.expected(),
-            found: fault.found(),
-            advice: ADVICE,
-        }
+    pub(super) fn corrupt(path: &Path, offset: u64, expected: String, found: String) -> Self {
+        Self::Corrupt { path: path.to_path_buf(), offset, expected, found, advice: ADVICE }
     }
 }
 
@@ -134,6 +128,7 @@ const _: () = assert!(MAX_RECORD_BYTES + RECORD_HEADER_BYTES < u32::MAX as usize
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::RecordFault;
     use beachdb_env::SimulatedCrash;
     use std::io::{Error, ErrorKind};
 
@@ -152,7 +147,10 @@ mod tests {
                 RecordFault::Reserved,
                 "zeros in the reserved bytes and the padding, found something else",
             ),
-            (RecordFault::length(9, 8), "a payload of at most 8 bytes, found length 9"),
+            (
+                RecordFault::Length { found: 9, max: 8 },
+                "a payload of at most 8 bytes, found length 9",
+            ),
             (
                 RecordFault::Checksum { expected: 1, found: 0xab },
                 "checksum 00000001, found 000000ab in the header",
@@ -178,7 +176,10 @@ mod tests {
             (WalError::Io(crash()), "crash"),
             (WalError::DiskFull { source: crash() }, "retryable crash"),
             (WalError::DiskFull { source: io(ErrorKind::StorageFull.into()) }, "retryable"),
-            (WalError::corrupt(Path::new("a.wal"), 64, RecordFault::Zeros), "corruption"),
+            (
+                WalError::corrupt(Path::new("a.wal"), 64, "a record".into(), "zeros".into()),
+                "corruption",
+            ),
             (
                 WalError::MissingSegment { dir: "/log".into(), missing: 1, needed_by: 2 },
                 "corruption",

@@ -1,6 +1,6 @@
 //! The operations on a log's files that the writer and recovery share.
 
-use super::Options;
+use super::{Options, WalError};
 use beachdb_env::{Disk, File, IoError, IoResult};
 use std::path::{Path, PathBuf};
 
@@ -25,6 +25,12 @@ impl Failure {
     pub fn of_write(error: IoError) -> Self {
         let retryable = error.is_disk_full();
         Self { error, retryable, sync: false }
+    }
+}
+
+impl From<Failure> for WalError {
+    fn from(Failure { error, retryable, .. }: Failure) -> Self {
+        if retryable { Self::DiskFull { source: error } } else { Self::Io(error) }
     }
 }
 
@@ -67,15 +73,11 @@ pub(super) fn publish(
 
 /// Removes an obsolete file to free its space. If that fails, the next open removes it.
 pub(super) fn discard(disk: &dyn Disk, path: &Path) {
-    match disk.remove(path) {
-        Ok(()) => {}
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => {
-            log::warn!(
-                "log: cannot remove a file, the next start removes it error={:?}",
-                error.to_string()
-            );
-        }
+    if let Err(error) = disk.remove(path)
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        let error = error.to_string();
+        log::warn!("log: cannot remove a file, the next start removes it error={error:?}");
     }
 }
 

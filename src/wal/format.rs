@@ -246,16 +246,11 @@ fn record_checksum(pos: LogPos, record: &[u8]) -> u32 {
     checksum::extend(checksum::seeded(pos.0), &record[4..])
 }
 
-/// The fields of a record header whose checksum is not verified yet.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RawHeader {
-    pub len: usize,
-    pub kind: RecordKind,
-}
-
 /// Checks the fixed fields of a header and the limits of its length, so that the payload may be
-/// read.
-pub(super) fn check_header(header: &[u8; RECORD_HEADER_BYTES]) -> Result<RawHeader, RecordFault> {
+/// read. Returns the kind and the payload's length. The checksum is not verified yet.
+pub(super) fn check_header(
+    header: &[u8; RECORD_HEADER_BYTES],
+) -> Result<(RecordKind, usize), RecordFault> {
     if header[8..12] != MARKER {
         let zeros = header.iter().all(|&b| b == 0);
         let found = [header[8], header[9], header[10], header[11]];
@@ -267,19 +262,19 @@ pub(super) fn check_header(header: &[u8; RECORD_HEADER_BYTES]) -> Result<RawHead
     }
     let len = BigEndian::read_u32(&header[4..8]);
     if len as usize > kind.max_payload() {
-        return Err(RecordFault::length(len, kind.max_payload()));
+        return Err(RecordFault::Length { found: len, max: kind.max_payload() as u32 });
     }
-    Ok(RawHeader { len: len as usize, kind })
+    Ok((kind, len as usize))
 }
 
 /// Decodes the whole record in `bytes` (header, payload, padding; exactly [`record_bytes`] long) at
 /// `pos`.
 pub(super) fn decode_record(
     bytes: &[u8],
-    raw: RawHeader,
+    (kind, len): (RecordKind, usize),
     pos: LogPos,
 ) -> Result<Record<'_>, RecordFault> {
-    let (record, padding) = bytes.split_at(RECORD_HEADER_BYTES + raw.len);
+    let (record, padding) = bytes.split_at(RECORD_HEADER_BYTES + len);
     let expected = record_checksum(pos, record);
     let found = BigEndian::read_u32(&record[..4]);
     if expected != found {
@@ -288,17 +283,12 @@ pub(super) fn decode_record(
     if padding.iter().any(|&b| b != 0) {
         return Err(RecordFault::Reserved);
     }
-    let record = Record {
-        kind: raw.kind,
-        index: BigEndian::read_u64(&record[16..24]),
-        aux: BigEndian::read_u64(&record[24..32]),
-        payload: &record[RECORD_HEADER_BYTES..],
-        pos,
-    };
-    if record.kind == RecordKind::Group && record.aux > pos.0 {
-        return Err(RecordFault::Watermark { found: LogPos(record.aux) });
+    let index = BigEndian::read_u64(&record[16..24]);
+    let aux = BigEndian::read_u64(&record[24..32]);
+    if kind == RecordKind::Group && aux > pos.0 {
+        return Err(RecordFault::Watermark { found: LogPos(aux) });
     }
-    Ok(record)
+    Ok(Record { kind, index, aux, payload: &record[RECORD_HEADER_BYTES..], pos })
 }
 
 /// Whether logs of `kind` record their filled lengths and their clean end.
@@ -308,7 +298,8 @@ pub(super) fn records_its_end(kind: LogKind) -> bool {
 
 /// Why the bytes at some offset are not a record. Whether that is the log's end, a torn write, or
 /// damage is decided by the watermarks ([`super::recovery`]), never by the fault itself.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("expected {}, found {}", self.expected(), self.found())]
 pub enum RecordFault {
     /// The file ends where a record could start.
     EndOfFile,
@@ -390,16 +381,6 @@ impl RecordFault {
             Self::Checksum { found, .. } => format!("{found:08x} in the header"),
             Self::Watermark { found } => format!("watermark {found}"),
         }
-    }
-
-    pub(super) const fn length(found: u32, max: usize) -> Self {
-        Self::Length { found, max: max as u32 }
-    }
-}
-
-impl std::fmt::Display for RecordFault {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "expected {}, found {}", self.expected(), self.found())
     }
 }
 

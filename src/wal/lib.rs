@@ -69,15 +69,14 @@ pub use format::{
     VERSION, record_bytes,
 };
 pub use obsolete::newest_state;
-pub use recovery::{
-    Contents, Cut, RecoveryReport, open, open_remains, read, read_remains, was_left_open,
-};
+pub use recovery::{Contents, Cut, RecoveryReport, open, read, read_remains};
 pub use segment_header::SegmentHeader;
 pub use verify::LogCheck;
 pub use writer::job::{GroupDone, GroupJob};
 pub use writer::maintenance::{MaintenanceDone, MaintenanceJob};
-pub use writer::{AppendId, DataMark, MARK_EVERY_BYTES, Writer, retire_segments};
+pub use writer::{AppendId, DataMark, MARK_EVERY_BYTES, Writer};
 
+use beachdb_base::limits::{DEFAULT_SEGMENT_BYTES, LOG_SHORT_SEGMENT_BYTES};
 use std::path::PathBuf;
 
 /// How a log is laid out.
@@ -99,6 +98,9 @@ pub struct Options {
     /// The owner could [release](Writer::release_below) the log below this index. Earlier segments
     /// are skipped, and an open removes them, even if they have gaps or damage.
     pub needed_from: u64,
+    /// Whether a log that was cut short continues with its remaining records. An open then leaves
+    /// no trace of the cut.
+    pub accepts_cut: bool,
 }
 
 impl Options {
@@ -108,10 +110,16 @@ impl Options {
         Self {
             kind,
             dir: dir.into(),
-            segment_bytes: beachdb_base::limits::DEFAULT_SEGMENT_BYTES,
+            segment_bytes: DEFAULT_SEGMENT_BYTES,
             preallocate: true,
             max_spares: 2,
             needed_from: 0,
+            accepts_cut: false,
         }
+    }
+
+    /// The length of a segment that is needed before a spare is ready.
+    fn short_bytes(&self) -> u64 {
+        self.segment_bytes.min(LOG_SHORT_SEGMENT_BYTES)
     }
 }

@@ -33,16 +33,12 @@ const NAME_PREFIX: &str = "0000000000000000-";
 
 /// The file that a clean close is about to create.
 pub(super) struct CleanEnd {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    durable_to: LogPos,
+    pub disk: Arc<dyn Disk>,
+    pub dir: PathBuf,
+    pub durable_to: LogPos,
 }
 
 impl CleanEnd {
-    pub fn new(disk: &Arc<dyn Disk>, dir: &Path, durable_to: LogPos) -> Self {
-        Self { disk: Arc::clone(disk), dir: dir.to_path_buf(), durable_to }
-    }
-
     /// Creates the file durably. Blocks.
     pub fn record(&self) -> Result<(), Failure> {
         let path = self.dir.join(format!("{NAME_PREFIX}{:016x}.end", self.durable_to.0));
@@ -62,7 +58,7 @@ impl CleanEnd {
 /// The clean ends in a log's directory. There are several only after a crash or a downgrade.
 #[derive(Default)]
 pub(super) struct CleanEnds {
-    files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
     newest: LogPos,
 }
 
@@ -80,10 +76,6 @@ impl CleanEnds {
             }
         }
         Ok(ends)
-    }
-
-    pub fn into_files(self) -> Vec<PathBuf> {
-        self.files
     }
 
     /// Checks that no record is missing after `end`, where those of the `newest` segment end.
@@ -122,30 +114,26 @@ impl CleanEnds {
         let is_complete = last.0 - self.newest.0 <= RECORD_HEADER_BYTES as u64;
         if is_cut && !is_complete {
             let expected = format!("a file of {filled} bytes");
-            return Err(cut_short(
-                kind,
-                newest.path(),
-                end.end,
-                expected,
-                format!("{length} bytes"),
-            ));
+            let found = format!("{length} bytes");
+            return Err(cut_short(kind, newest.path(), end.end, expected, found));
         }
         Ok(())
     }
 }
 
-/// The newest segment among `entries`, if the file ends inside its header.
-pub(super) fn headless(kind: LogKind, entries: &[DirEntry]) -> Option<&DirEntry> {
-    let newest = entries.iter().rfind(|entry| kind.parse_file_name(&entry.name).is_some())?;
-    let is_headless = records_its_end(kind) && newest.len < SEGMENT_HEADER_BYTES as u64;
-    is_headless.then_some(newest)
-}
-
-/// The error for the [`headless`] segment `file` in `dir`.
-pub(super) fn lost_header(kind: LogKind, dir: &Path, file: &DirEntry) -> WalError {
+/// The name of the newest segment among `entries` and its error, if the file ends in its header.
+pub(super) fn headless(
+    kind: LogKind,
+    dir: &Path,
+    entries: &[DirEntry],
+) -> Option<(String, WalError)> {
+    let file = entries.iter().rfind(|entry| kind.parse_file_name(&entry.name).is_some())?;
+    if !records_its_end(kind) || file.len >= SEGMENT_HEADER_BYTES as u64 {
+        return None;
+    }
     let expected = format!("a segment header of {SEGMENT_HEADER_BYTES} bytes");
     let found = format!("the end of the file after {} bytes", file.len);
-    cut_short(kind, &dir.join(&file.name), 0, expected, found)
+    Some((file.name.clone(), cut_short(kind, &dir.join(&file.name), 0, expected, found)))
 }
 
 fn cut_short(kind: LogKind, path: &Path, offset: u64, expected: String, found: String) -> WalError {

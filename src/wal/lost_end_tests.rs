@@ -93,7 +93,7 @@ fn cuts_are_refused_in_new_spare_and_recycled_segments() {
     let (disk, mut writer) = log_with(1);
     for index in 2..400 {
         put_and_sync(&mut writer, index..=index);
-        let group = writer.last_group().unwrap();
+        let group = writer.last_group.unwrap();
         assert_refused(&cut(&disk, group.segment(), group.offset()), &format!("entry {index}"));
         if index > 100
             && let Some(job) = writer.release_below(index).or_else(|| writer.maintenance())
@@ -130,7 +130,7 @@ fn full_disk_closes_opens_and_shows_a_cut_of_its_unfilled_segment() {
 
     let mut writer = open_log(&disk).unwrap();
     put_and_sync(&mut writer, 4..=6);
-    let last = writer.last_group().unwrap();
+    let last = writer.last_group.unwrap();
     assert_eq!(disk.read_file(segment(2)).unwrap().len() as u64, writer.written_to().offset());
     let killed = disk.fork(1);
     killed.set_capacity(None);
@@ -215,16 +215,18 @@ fn clean_end_that_a_downgrade_has_left_is_ignored_and_removed() {
 #[test]
 fn remains_of_a_cut_log_open_but_other_damage_does_not() {
     let (disk, mut writer) = log_with(5);
-    let last = writer.last_group().unwrap().offset();
+    let last = writer.last_group.unwrap().offset();
     writer.close_blocking().unwrap();
 
     let short = cut(&disk, 1, last + 40);
-    let (contents, was_cut) = read_remains(&shared(&short), &options(), &mut |_| Ok(())).unwrap();
+    let accepting = Options { accepts_cut: true, ..options() };
+    let contents = read(&shared(&short), &accepting, &mut |_| Ok(())).unwrap();
+    let was_cut = contents.was_cut;
     assert_eq!((contents.next_index, was_cut), (5, true));
-    open_remains(&shared(&short), options(), &mut |_| Ok(())).unwrap();
+    open(&shared(&short), accepting.clone(), &mut |_| Ok(())).unwrap();
     assert_complete(&short, 4, "the loss was accepted");
 
     disk.flip(segment(1), 130, 1);
-    let error = open_remains(&shared(&disk), options(), &mut |_| Ok(())).unwrap_err();
+    let error = open(&shared(&disk), accepting, &mut |_| Ok(())).unwrap_err();
     assert!(error.to_string().contains("synced data has changed"), "{error}");
 }

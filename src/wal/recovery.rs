@@ -31,7 +31,7 @@
 //! not accumulate segments.
 
 use super::Options;
-use super::error::{ADVICE, WalError};
+use super::error::WalError;
 use super::files::{
     Failure, RESERVE_NAME, discard, fill_with_zeros, free_reserve, publish, temporary_path,
 };
@@ -41,11 +41,11 @@ use super::format::{
 };
 use super::lost_end::{self, CleanEnds};
 use super::obsolete;
-use super::segment::{ScanEnd, SegmentReader, new_group, scan};
+use super::segment::{ScanEnd, SegmentReader, scan};
 use super::segment_header::SegmentHeader;
 use super::writer::maintenance::SPARE_EXTENSION;
-use super::writer::{self, Parts, Segment, States, Writer};
-use beachdb_base::limits::{LOG_SHORT_SEGMENT_BYTES, MAX_SEGMENT_BYTES};
+use super::writer::{self, Segment, States, Writer};
+use beachdb_base::limits::MAX_SEGMENT_BYTES;
 use beachdb_env::{DirEntry, Disk, File, OpenMode};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -60,7 +60,7 @@ pub type Visit<'v> = dyn FnMut(Record<'_>) -> Result<(), WalError> + 'v;
 
 /// The valid segments of a log, oldest first, and the other files in its directory. Reading it
 /// changes nothing.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Chain {
     /// The segments that make up the log, oldest first.
     pub segments: Vec<ChainSegment>,
@@ -70,6 +70,8 @@ pub struct Chain {
     pub leftovers: Vec<PathBuf>,
     /// Whether the reserve is there.
     pub has_reserve: bool,
+    /// Whether a segment was left out because it was cut inside its header.
+    was_cut: bool,
 }
 
 /// One segment of a [`Chain`].
@@ -86,6 +88,11 @@ pub struct ChainSegment {
 }
 
 impl ChainSegment {
+    /// The segment as the writer takes it over, with records up to the offset `used`.
+    fn kept(&self, used: u64, max_data: Option<u64>) -> Segment {
+        let (id, path) = (self.header.id, self.path.clone());
+        Segment { id, path, used, file_bytes: self.file_bytes, max_data }
+    }
     /// Opens it for reading.
     pub fn reader(&self, disk: &dyn Disk) -> Result<SegmentReader, WalError> {
         SegmentReader::open(disk.open(&self.path, OpenMode::Read)?, Some(self.header.kind))
@@ -101,29 +108,21 @@ impl Chain {
         dir: &Path,
         needed_from: u64,
     ) -> Result<Self, WalError> {
-        Self::read_with(disk, kind, dir, needed_from, &mut OnCut::Refuse)
+        Self::of(disk, &Options { needed_from, ..Options::new(kind, dir) })
     }
 
-    fn read_with(
-        disk: &dyn Disk,
-        kind: LogKind,
-        dir: &Path,
-        needed_from: u64,
-        on_cut: &mut OnCut,
-    ) -> Result<Self, WalError> {
-        let mut chain = Self {
-            segments: Vec::new(),
-            superseded: Vec::new(),
-            leftovers: Vec::new(),
-            has_reserve: false,
-        };
+    pub(super) fn of(disk: &dyn Disk, options: &Options) -> Result<Self, WalError> {
+        let &Options { kind, ref dir, needed_from, .. } = options;
+        let mut chain = Self::default();
 
         // A segment that was cut inside its header has no records left.
         let mut entries: Vec<DirEntry> = disk.list(dir)?;
         entries.retain(|entry| !entry.is_dir);
-        while let Some(file) = lost_end::headless(kind, &entries) {
-            on_cut.decide(lost_end::lost_header(kind, dir, file))?;
-            let name = file.name.clone();
+        while let Some((name, cut)) = lost_end::headless(kind, dir, &entries) {
+            if !options.accepts_cut {
+                return Err(cut);
+            }
+            chain.was_cut = true;
             entries.retain(|entry| entry.name != name);
             chain.leftovers.push(dir.join(name));
         }
@@ -151,11 +150,10 @@ impl Chain {
         while let Some(id) = next
             && let Some(path) = found.remove(&id)
         {
-            let mut segment = read_header(disk, kind, &path, id)?;
+            let segment = read_header(disk, kind, path, id)?;
             let header = segment.header;
             let continues = header.continues;
-            segment.limit = limit;
-            chain.segments.push(segment);
+            chain.segments.push(ChainSegment { limit, ..segment });
             if continues == LogPos::ZERO {
                 break;
             }
@@ -183,7 +181,7 @@ impl Chain {
         // Segments that the walk did not reach are no longer part of the log. Recovery removes
         // them, so they must not be foreign files.
         for (id, path) in found.range(obsolete_below..) {
-            read_header(disk, kind, path, *id)?;
+            read_header(disk, kind, path.clone(), *id)?;
         }
         chain.segments.reverse();
         chain.superseded = found.into_values().collect();
@@ -195,45 +193,16 @@ impl Chain {
 fn read_header(
     disk: &dyn Disk,
     kind: LogKind,
-    path: &Path,
+    path: PathBuf,
     id: u64,
 ) -> Result<ChainSegment, WalError> {
-    let reader = SegmentReader::open(disk.open(path, OpenMode::Read)?, Some(kind))?;
+    let reader = SegmentReader::open(disk.open(&path, OpenMode::Read)?, Some(kind))?;
     let header = *reader.header();
     if header.id != id {
-        return Err(WalError::Corrupt {
-            path: path.to_path_buf(),
-            offset: 16,
-            expected: format!("segment id {id:016x}, as the file's name says"),
-            found: format!("{:016x}", header.id),
-            advice: ADVICE,
-        });
+        let expected = format!("segment id {id:016x}, as the file's name says");
+        return Err(WalError::corrupt(&path, 16, expected, format!("{:016x}", header.id)));
     }
-
-    Ok(ChainSegment {
-        path: path.to_path_buf(),
-        file_bytes: reader.file_len(),
-        header,
-        limit: None,
-    })
-}
-
-/// How recovery treats a log that was cut short.
-enum OnCut {
-    Refuse,
-    /// Continue with the remaining records.
-    Accept {
-        was_cut: bool,
-    },
-}
-
-impl OnCut {
-    /// Returns the error of a cut, unless the loss is accepted.
-    fn decide(&mut self, cut: WalError) -> Result<(), WalError> {
-        let Self::Accept { was_cut } = self else { return Err(cut) };
-        *was_cut = true;
-        Ok(())
-    }
+    Ok(ChainSegment { path, file_bytes: reader.file_len(), header, limit: None })
 }
 
 /// A torn tail that recovery cut off.
@@ -284,18 +253,24 @@ pub struct RecoveryReport {
     pub new_segment: u64,
 }
 
+impl RecoveryReport {
+    /// Whether the open has found a log without a clean end.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_left_open(&self) -> bool {
+        let is_clean_end = |path: &PathBuf| path.extension().is_some_and(|it| it == "end");
+        self.segments > 0 && !self.removed.iter().any(is_clean_end)
+    }
+}
+
 impl fmt::Display for RecoveryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { records, segments, durable_to, end, copied_records, new_segment, .. } = self;
         write!(
             f,
-            "{} records in {} segments, durable to {}, end {}; {} copied into segment {}",
-            self.records,
-            self.segments,
-            self.durable_to,
-            self.end,
-            self.copied_records,
-            self.new_segment
+            "{records} records in {segments} segments, durable to {durable_to}, end {end}; "
         )?;
+        write!(f, "{copied_records} copied into segment {new_segment}")?;
         match &self.cut {
             Some(cut) => write!(f, "; cut: {cut}"),
             None => Ok(()),
@@ -313,26 +288,8 @@ impl fmt::Display for RecoveryReport {
 /// what `visit` returns. When damage is found nothing in the directory has been changed.
 pub fn open(
     disk: &Arc<dyn Disk>,
-    options: Options,
-    visit: &mut Visit<'_>,
-) -> Result<(Writer, RecoveryReport), WalError> {
-    open_with(disk, options, visit, &mut OnCut::Refuse)
-}
-
-/// Like [`open`], but accepts the loss if the log was cut short. No trace of the cut remains.
-pub fn open_remains(
-    disk: &Arc<dyn Disk>,
-    options: Options,
-    visit: &mut Visit<'_>,
-) -> Result<(Writer, RecoveryReport), WalError> {
-    open_with(disk, options, visit, &mut OnCut::Accept { was_cut: false })
-}
-
-fn open_with(
-    disk: &Arc<dyn Disk>,
     mut options: Options,
     visit: &mut Visit<'_>,
-    on_cut: &mut OnCut,
 ) -> Result<(Writer, RecoveryReport), WalError> {
     assert!(
         options.segment_bytes <= MAX_SEGMENT_BYTES,
@@ -349,13 +306,13 @@ fn open_with(
     // 1. Read everything that is known to be durable. This comes before any change, so that a
     //    damaged log remains as it was found.
     let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
-    let chain = Chain::read_with(&**disk, options.kind, &options.dir, options.needed_from, on_cut)?;
-    let mut recovery = Recovery::new(disk, &options, visit, &chain);
-    let mut tail = recovery.read_durable(&chain, &clean_ends, on_cut)?;
+    let chain = Chain::of(&**disk, &options)?;
+    let mut recovery = Recovery::new(&**disk, &options, visit, &chain);
+    let mut tail = recovery.read_durable(&chain, &clean_ends)?;
 
     // 2. Remove temporary files and spares. The new segment may need their space, or the name of
     //    one of them.
-    recovery.remove(chain.leftovers.clone())?;
+    recovery.remove(chain.leftovers)?;
 
     // 3. Sync the directory. The new segment refers to the newest one, whose name may be only in
     //    the page cache.
@@ -364,19 +321,24 @@ fn open_with(
     // 4. Copy the records after the watermark into a new segment, and replay them from there. A
     //    sync of the old segment would not suffice: after a failed sync, the kernel may consider
     //    its unwritten pages clean.
-    let (file, end) = recovery.start_new_segment(&mut tail)?;
+    let file = recovery.start_new_segment(tail.as_mut())?;
 
     // 5. Remove what the new segment supersedes. This is last, because these bytes were the only
     //    copy until step 4 was durable. The clean end is outdated before the first append.
-    recovery.cut_old_tail(&tail)?;
-    let superseded = chain.superseded.into_iter().chain(tail.replaced());
-    recovery.remove(superseded.chain(clean_ends.into_files()).collect())?;
+    let mut superseded = chain.superseded;
+    match tail {
+        Some(tail) if !tail.is_kept => superseded.push(tail.segment.path),
+        Some(tail) if tail.start() < tail.segment.file_bytes => {
+            disk.open(&tail.segment.path, OpenMode::ReadWrite)?.set_len(tail.start())?;
+        }
+        _ => {}
+    }
+    superseded.extend(clean_ends.files);
+    recovery.remove(superseded)?;
 
-    let Recovery { states, next_index, segments, report, has_reserve, .. } = recovery;
-    let disk = Arc::clone(disk);
-    let writer =
-        Writer::new(Parts { disk, options, segments, file, end, states, next_index, has_reserve });
-    Ok((writer, report))
+    let Recovery { found, segments, has_reserve, .. } = recovery;
+    let writer = Writer::new(Arc::clone(disk), options, segments, file, &found, has_reserve);
+    Ok((writer, found.report))
 }
 
 /// What [`read`] found in a log.
@@ -386,7 +348,9 @@ pub struct Contents {
     pub report: RecoveryReport,
     /// One past the newest data, after truncations.
     pub next_index: u64,
-    states: States,
+    /// Whether the log was cut short, which [`Options::accepts_cut`] has allowed.
+    pub was_cut: bool,
+    pub(super) states: States,
 }
 
 impl Contents {
@@ -407,7 +371,13 @@ pub fn read(
     options: &Options,
     visit: &mut Visit<'_>,
 ) -> Result<Contents, WalError> {
-    read_with(disk, options, visit, &mut OnCut::Refuse)
+    let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
+    let chain = Chain::of(&**disk, options)?;
+    let mut recovery = Recovery::new(&**disk, options, visit, &chain);
+    if let Some(tail) = recovery.read_durable(&chain, &clean_ends)? {
+        recovery.replay_until(&mut tail.reader(&**disk)?, tail.end.end)?;
+    }
+    Ok(recovery.found)
 }
 
 /// Like [`read`], but also reads a log that was cut short. Returns whether it was.
@@ -416,59 +386,34 @@ pub fn read_remains(
     options: &Options,
     visit: &mut Visit<'_>,
 ) -> Result<(Contents, bool), WalError> {
-    let mut on_cut = OnCut::Accept { was_cut: false };
-    let contents = read_with(disk, options, visit, &mut on_cut)?;
-    Ok((contents, matches!(on_cut, OnCut::Accept { was_cut: true })))
+    let contents = read(disk, &Options { accepts_cut: true, ..options.clone() }, visit)?;
+    let was_cut = contents.was_cut;
+    Ok((contents, was_cut))
 }
 
-fn read_with(
-    disk: &Arc<dyn Disk>,
-    options: &Options,
-    visit: &mut Visit<'_>,
-    on_cut: &mut OnCut,
-) -> Result<Contents, WalError> {
-    let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
-    let chain = Chain::read_with(&**disk, options.kind, &options.dir, options.needed_from, on_cut)?;
-    let mut recovery = Recovery::new(disk, options, visit, &chain);
-    let tail = recovery.read_durable(&chain, &clean_ends, on_cut)?;
-    recovery.replay_tail(&tail)?;
-    let Recovery { states, next_index, report, .. } = recovery;
-    Ok(Contents { report, next_index, states })
-}
-
-/// How recovery treats the newest segment that it found.
-enum Tail {
-    /// There was no log.
-    None,
-    /// The segment keeps its records below the watermark. The rest is copied.
-    Kept { segment: ChainSegment, end: ScanEnd },
-    /// The segment holds no data, so the new segment replaces it.
-    Replaced { segment: ChainSegment, end: ScanEnd },
+/// The records of the newest segment that are above its watermark.
+struct Tail {
+    segment: ChainSegment,
+    end: ScanEnd,
+    /// The segment keeps its records below the watermark, and the rest is copied. Otherwise it
+    /// holds no data, so the new segment replaces it.
+    is_kept: bool,
 }
 
 impl Tail {
-    const fn newest_id(&self) -> u64 {
-        match self {
-            Self::None => 0,
-            Self::Kept { segment, .. } | Self::Replaced { segment, .. } => segment.header.id,
-        }
+    const fn start(&self) -> u64 {
+        self.end.watermark.durable_to.offset()
     }
 
     /// The position at which the new segment continues the log.
     const fn continues(&self) -> LogPos {
-        match self {
-            Self::None => LogPos::ZERO,
-            Self::Kept { end, .. } => end.watermark.durable_to,
-            Self::Replaced { segment, .. } => segment.header.continues,
-        }
+        if self.is_kept { self.end.watermark.durable_to } else { self.segment.header.continues }
     }
 
-    /// The file that the new segment replaces, if any.
-    fn replaced(&self) -> Option<PathBuf> {
-        match self {
-            Self::Replaced { segment, .. } => Some(segment.path.clone()),
-            _ => None,
-        }
+    fn reader(&self, disk: &dyn Disk) -> Result<SegmentReader, WalError> {
+        let mut reader = self.segment.reader(disk)?;
+        reader.seek(self.start());
+        Ok(reader)
     }
 }
 
@@ -497,33 +442,25 @@ impl Progress {
 
 /// A recovery in progress. It rebuilds the writer's state as it replays records.
 struct Recovery<'a, 'v> {
-    disk: &'a Arc<dyn Disk>,
+    disk: &'a dyn Disk,
     options: &'a Options,
     visit: &'a mut Visit<'v>,
-    states: States,
-    next_index: u64,
+    found: Contents,
     segments: VecDeque<Segment>,
-    report: RecoveryReport,
     has_reserve: bool,
 }
 
 impl<'a, 'v> Recovery<'a, 'v> {
     fn new(
-        disk: &'a Arc<dyn Disk>,
+        disk: &'a dyn Disk,
         options: &'a Options,
         visit: &'a mut Visit<'v>,
         chain: &Chain,
     ) -> Self {
-        Self {
-            disk,
-            options,
-            visit,
-            states: States::new(),
-            next_index: 0,
-            segments: VecDeque::new(),
-            report: RecoveryReport { segments: chain.segments.len(), ..RecoveryReport::default() },
-            has_reserve: chain.has_reserve,
-        }
+        let mut found = Contents { was_cut: chain.was_cut, ..Contents::default() };
+        found.report.segments = chain.segments.len();
+        let has_reserve = chain.has_reserve;
+        Self { disk, options, visit, found, segments: VecDeque::new(), has_reserve }
     }
 
     /// Checks the newest segment, and then replays all records below its watermark.
@@ -531,39 +468,42 @@ impl<'a, 'v> Recovery<'a, 'v> {
         &mut self,
         chain: &Chain,
         clean_ends: &CleanEnds,
-        on_cut: &mut OnCut,
-    ) -> Result<Tail, WalError> {
-        let Some((newest, older)) = chain.segments.split_last() else { return Ok(Tail::None) };
+    ) -> Result<Option<Tail>, WalError> {
+        let Some((newest, older)) = chain.segments.split_last() else { return Ok(None) };
 
         // Data before the oldest segment was either released or lost. The owner can decide which
         // from this index.
-        self.next_index = chain.segments[0].header.first_index;
+        self.found.next_index = chain.segments[0].header.first_index;
 
         // Scan the newest segment first. Its watermark may be in any group, even after a fault,
         // and decides whether the fault is damage or a torn write.
-        let mut reader = newest.reader(&**self.disk)?;
+        let mut reader = newest.reader(self.disk)?;
         let mut has_data = false;
         let mut end = scan(&mut reader, &mut |record| {
             has_data |= matches!(record.kind, RecordKind::Data | RecordKind::Truncate);
             Ok(())
         })?;
-        self.report.end = LogPos::new(newest.header.id, end.end);
+        let last = LogPos::new(newest.header.id, end.end);
+        self.found.report.end = last;
 
         // A log that was cut short continues where its records end, if its owner accepts the loss.
         if let Err(cut) = clean_ends.check(&reader, &end) {
-            on_cut.decide(cut)?;
-            end.watermark.durable_to = end.watermark.durable_to.min(self.report.end);
+            if !self.options.accepts_cut {
+                return Err(cut);
+            }
+            self.found.was_cut = true;
+            end.watermark.durable_to = end.watermark.durable_to.min(last);
         }
 
         // Refuse a log that ends below its watermark, because durable records are missing.
         beachdb_base::planted!(DamageIsCut)
-            .then(|| end.watermark.durable_to = end.watermark.durable_to.min(self.report.end));
+            .then(|| end.watermark.durable_to = end.watermark.durable_to.min(last));
         end.check(&newest.path)?;
-        self.report.durable_to = end.watermark.durable_to;
+        self.found.report.durable_to = end.watermark.durable_to;
 
         // Zeros after the end are preallocated space. Report any other bytes as cut off.
         if !reader.rest_is_zero()? {
-            self.report.cut = Some(Cut {
+            self.found.report.cut = Some(Cut {
                 path: newest.path.clone(),
                 offset: end.end,
                 // A log that is only read may have grown since its length was taken.
@@ -578,11 +518,11 @@ impl<'a, 'v> Recovery<'a, 'v> {
         for segment in older {
             debug_assert!(segment.limit.is_some(), "only the newest segment has no limit");
             let limit = segment.limit.unwrap_or(0);
-            let max_data = self.replay_until(&mut segment.reader(&**self.disk)?, limit)?;
-            self.keep(segment, limit, segment.file_bytes, max_data);
+            let max_data = self.replay_until(&mut segment.reader(self.disk)?, limit)?;
+            self.segments.push_back(segment.kept(limit, max_data));
             if let Some(percent) = progress.read(segment.file_bytes) {
                 let dir = &self.options.dir;
-                let records = self.report.records;
+                let records = self.found.report.records;
                 log::info!("log: replaying dir={dir:?} percent={percent} records={records}");
             }
         }
@@ -593,19 +533,10 @@ impl<'a, 'v> Recovery<'a, 'v> {
         reader.seek(SEGMENT_HEADER_BYTES as u64);
         let max_data = self.replay_until(&mut reader, limit)?;
 
-        let segment = newest.clone();
         if has_data {
-            self.keep(newest, limit, limit, max_data);
-            return Ok(Tail::Kept { segment, end });
+            self.segments.push_back(Segment { file_bytes: limit, ..newest.kept(limit, max_data) });
         }
-        Ok(Tail::Replaced { segment, end })
-    }
-
-    /// Adds a segment to those that the writer takes over.
-    fn keep(&mut self, segment: &ChainSegment, used: u64, file_bytes: u64, max_data: Option<u64>) {
-        let id = segment.header.id;
-        let path = segment.path.clone();
-        self.segments.push_back(Segment { id, path, used, file_bytes, max_data });
+        Ok(Some(Tail { segment: newest.clone(), end, is_kept: has_data }))
     }
 
     /// Replays the records up to the offset `limit`, all of which must be valid. Returns the
@@ -622,75 +553,61 @@ impl<'a, 'v> Recovery<'a, 'v> {
                 RecordKind::Group => continue,
                 RecordKind::Data => {
                     max_data = max_data.max(Some(record.index));
-                    self.next_index = record.index.saturating_add(1);
+                    self.found.next_index = record.index.saturating_add(1);
                 }
-                RecordKind::Truncate => self.next_index = record.index,
+                RecordKind::Truncate => self.found.next_index = record.index,
                 RecordKind::State => {
-                    self.states.insert(record.index, (record.aux, record.payload.to_vec()));
+                    self.found.states.insert(record.index, (record.aux, record.payload.to_vec()));
                 }
             }
-            self.report.records += 1;
+            self.found.report.records += 1;
             (self.visit)(record)?;
         }
 
         if reader.offset() == limit {
             return Ok(max_data);
         }
-        Err(WalError::Corrupt {
-            path: reader.path().to_path_buf(),
-            offset: limit,
-            expected: "the end of a record at the durable offset".into(),
-            found: "the middle of a record".into(),
-            advice: ADVICE,
-        })
-    }
-
-    /// Replays the valid records above the watermark, without making them durable.
-    fn replay_tail(&mut self, tail: &Tail) -> Result<(), WalError> {
-        let (Tail::Kept { segment, end } | Tail::Replaced { segment, end }) = tail else {
-            return Ok(());
-        };
-        let mut reader = segment.reader(&**self.disk)?;
-        reader.seek(end.watermark.durable_to.offset());
-        self.replay_until(&mut reader, end.end)?;
-        Ok(())
+        let expected = "the end of a record at the durable offset".into();
+        Err(WalError::corrupt(reader.path(), limit, expected, "the middle of a record".into()))
     }
 
     /// Creates the segment for new writes. It begins with the records that were not known to be
     /// durable, which are then replayed.
-    fn start_new_segment(&mut self, tail: &mut Tail) -> Result<(Arc<dyn File>, LogPos), WalError> {
-        let id = tail.newest_id() + 1;
-        let mut made = self.make_segment(tail, id, self.options.preallocate);
+    fn start_new_segment(
+        &mut self,
+        mut tail: Option<&mut Tail>,
+    ) -> Result<Arc<dyn File>, WalError> {
+        let id = tail.as_ref().map_or(1, |tail| tail.segment.header.id + 1);
+        let temporary = temporary_path(self.options, id);
+        let mut made = self.make_segment(tail.as_deref(), id, self.options.preallocate);
 
         // On a full disk, free the reserve, and retry without preallocation.
-        if let Err(SegmentError::Write(Failure { retryable: true, error, .. })) = &made {
-            log::warn!(
-                "log: the disk is full, using the reserve dir={:?} error={:?}",
-                self.options.dir,
-                error.to_string()
-            );
-            discard(&**self.disk, &temporary_path(self.options, id));
-            free_reserve(&**self.disk, &self.options.dir).map_err(|failure| failure.error)?;
+        if let Err(WalError::DiskFull { source }) = &made {
+            let (dir, error) = (&self.options.dir, source.to_string());
+            log::warn!("log: the disk is full, using the reserve dir={dir:?} error={error:?}");
+            discard(self.disk, &temporary);
+            free_reserve(self.disk, &self.options.dir).map_err(|failure| failure.error)?;
             self.has_reserve = false;
-            made = self.make_segment(tail, id, false);
+            made = self.make_segment(tail.as_deref(), id, false);
         }
 
         // If the copy still does not fit, make the records durable in place, and copy nothing.
-        if let Err(SegmentError::Write(Failure { retryable: true, .. })) = &made {
-            discard(&**self.disk, &temporary_path(self.options, id));
-            self.rewrite_tail_in_place(tail)?;
-            self.truncate_after_records(tail)?;
-            made = self.make_segment(tail, id, false);
+        if let Err(WalError::DiskFull { .. }) = &made {
+            discard(self.disk, &temporary);
+            if let Some(tail) = &mut tail {
+                self.rewrite_tail_in_place(tail)?;
+                self.truncate_after_records(tail)?;
+            }
+            made = self.make_segment(tail.as_deref(), id, false);
         }
         let (file, end, file_bytes) = match made {
-            Ok(segment) => segment,
-            Err(SegmentError::Write(failure)) => return Err(WalError::Io(failure.error)),
-            Err(SegmentError::Read(error)) => return Err(error),
+            Err(WalError::DiskFull { source }) => return Err(WalError::Io(source)),
+            made => made?,
         };
 
         // The segment is complete and synced. After the rename it is the newest one of the log.
-        let path = publish(&**self.disk, self.options, &temporary_path(self.options, id), id)
-            .map_err(|failure| failure.error)?;
+        let path =
+            publish(self.disk, self.options, &temporary, id).map_err(|failure| failure.error)?;
 
         // Replay the copied records, which are now durable. Reopen the file for that, so that
         // errors name the segment instead of the temporary file.
@@ -699,14 +616,14 @@ impl<'a, 'v> Recovery<'a, 'v> {
         let max_data = self.replay_until(&mut reader, end)?;
 
         self.segments.push_back(Segment { id, path, used: end, file_bytes, max_data });
-        self.report.new_segment = id;
-        Ok((file, LogPos::new(id, end)))
+        self.found.report.new_segment = id;
+        Ok(file)
     }
 
     /// Makes the records above the watermark durable in place, and replays them. This is the
     /// fallback when the disk has no space for a copy.
     fn rewrite_tail_in_place(&mut self, tail: &mut Tail) -> Result<(), WalError> {
-        let Tail::Kept { segment, end } = tail else { return Ok(()) };
+        let Tail { segment, end, is_kept: true } = tail else { return Ok(()) };
 
         // Write the same bytes to the same place, so that the sync cannot skip their pages. A crash
         // in the middle leaves the content as it was.
@@ -719,11 +636,11 @@ impl<'a, 'v> Recovery<'a, 'v> {
         }
         file.sync_data()?;
 
-        let mut reader = segment.reader(&**self.disk)?;
+        let mut reader = segment.reader(self.disk)?;
         reader.seek(from);
-        let records_before = self.report.records;
+        let records_before = self.found.report.records;
         let max_data = self.replay_until(&mut reader, end.end)?;
-        self.report.copied_records = self.report.records - records_before;
+        self.found.report.copied_records = self.found.report.records - records_before;
 
         // The new segment now continues after these records, and has nothing to copy.
         let kept = self.segments.back_mut().expect("a segment with data is kept");
@@ -731,22 +648,19 @@ impl<'a, 'v> Recovery<'a, 'v> {
         kept.used = end.end;
         kept.file_bytes = end.end;
         kept.max_data = kept.max_data.max(max_data);
-        end.watermark.durable_to = self.report.end;
+        end.watermark.durable_to = self.found.report.end;
         Ok(())
     }
 
     /// Frees the space after the newest segment's records, which holds mostly zeros. It may be the
     /// last space on the disk.
-    fn truncate_after_records(&self, tail: &Tail) -> Result<(), WalError> {
-        let (Tail::Kept { segment, end } | Tail::Replaced { segment, end }) = tail else {
-            return Ok(());
-        };
+    fn truncate_after_records(&self, Tail { segment, end, .. }: &Tail) -> Result<(), WalError> {
         let file = self.disk.open(&segment.path, OpenMode::ReadWrite)?;
         let mut keep = end.end;
 
         // After a crash, the shorter file must not look cut. So it ends with zeros in the place of
         // the next record's header, and these are durable first.
-        let filled = segment.reader(&**self.disk)?.filled_bytes();
+        let filled = segment.reader(self.disk)?.filled_bytes();
         if filled.is_some_and(|filled| keep < filled) {
             keep = segment.file_bytes.min(keep + RECORD_HEADER_BYTES as u64);
             if !end.fault.is_clean_end() {
@@ -761,50 +675,54 @@ impl<'a, 'v> Recovery<'a, 'v> {
     /// records, and its length.
     fn make_segment(
         &mut self,
-        tail: &Tail,
+        tail: Option<&Tail>,
         id: u64,
         preallocate: bool,
-    ) -> Result<(Arc<dyn File>, u64, u64), SegmentError> {
+    ) -> Result<(Arc<dyn File>, u64, u64), WalError> {
         let path = temporary_path(self.options, id);
         let file = self.disk.open(&path, OpenMode::CreateNew).map_err(Failure::of_write)?;
-        let mut out = Copier::new(&*file, LogPos::new(id, SEGMENT_HEADER_BYTES as u64));
+        let continues = tail.map_or(LogPos::ZERO, Tail::continues);
 
         // 1. Start with the newest value of each state slot. The tail of a replaced segment may
         //    hold newer values than those replayed so far.
-        let mut states = self.states.clone();
-        let mut copied = 0;
-        if let Tail::Replaced { segment, end } = tail {
-            self.for_each_tail_record(segment, end, &mut |record| {
+        let mut states = self.found.states.clone();
+        if let Some(tail @ Tail { is_kept: false, .. }) = tail {
+            let mut reader = tail.reader(self.disk)?;
+            while reader.offset() < tail.end.end {
+                let record = reader.expect_record()?;
                 if record.kind == RecordKind::State {
                     states.insert(record.index, (record.aux, record.payload.to_vec()));
                 }
-                Ok(())
-            })?;
+            }
         }
-        out.bytes = writer::preamble(&states, tail.continues());
+        let mut bytes = writer::preamble(&states, continues);
 
-        // 2. Copy the records above the watermark, as one group.
-        if let Tail::Kept { segment, end } = tail {
-            let mut group = new_group();
-            format::set_watermark(&mut group, tail.continues());
-            out.bytes.extend_from_slice(&group);
-            self.for_each_tail_record(segment, end, &mut |record| {
-                copied += 1;
-                out.add(&record).map_err(SegmentError::Write)
-            })?;
+        // 2. Copy the records above the watermark, as one group, a megabyte at a time.
+        let mut at = LogPos::new(id, SEGMENT_HEADER_BYTES as u64);
+        let mut copied = 0;
+        if let Some(tail @ Tail { is_kept: true, .. }) = tail {
+            format::put_record(&mut bytes, RecordKind::Group, 0, continues.0, &[]);
+            let mut reader = tail.reader(self.disk)?;
+            while reader.offset() < tail.end.end {
+                let Record { kind, index, aux, payload, .. } = reader.expect_record()?;
+                if kind != RecordKind::Group {
+                    format::put_record(&mut bytes, kind, index, aux, payload);
+                    copied += 1;
+                }
+                if bytes.len() >= 1 << 20 {
+                    at = write_out(&*file, at, &mut bytes)?;
+                }
+            }
         }
-        let end = out.finish()?.offset();
+        let end = write_out(&*file, at, &mut bytes)?.offset();
 
         // 3. Write the header, now that the end of the records and the file's length are known.
-        let short = self.options.segment_bytes.min(LOG_SHORT_SEGMENT_BYTES);
-        let file_bytes = if preallocate { end.max(short) } else { end };
+        let file_bytes = if preallocate { end.max(self.options.short_bytes()) } else { end };
         let header = SegmentHeader {
-            kind: self.options.kind,
-            id,
-            first_index: self.next_index,
-            continues: tail.continues(),
+            first_index: self.found.next_index,
+            continues,
             born_durable_to: end,
-            recycled_from: 0,
+            ..SegmentHeader::new(self.options.kind, id)
         };
         file.write_at(0, &header.encode_filled(file_bytes)).map_err(Failure::of_write)?;
 
@@ -813,37 +731,8 @@ impl<'a, 'v> Recovery<'a, 'v> {
         if !beachdb_base::planted!(RecoveryTrustsCache) {
             file.sync_data().map_err(Failure::of_sync)?;
         }
-        self.report.copied_records += copied;
+        self.found.report.copied_records += copied;
         Ok((file, end, file_bytes))
-    }
-
-    /// Calls `f` with every record of `segment` between its watermark and its end, groups left out.
-    fn for_each_tail_record(
-        &self,
-        segment: &ChainSegment,
-        end: &ScanEnd,
-        f: &mut dyn FnMut(Record<'_>) -> Result<(), SegmentError>,
-    ) -> Result<(), SegmentError> {
-        let mut reader = segment.reader(&**self.disk).map_err(SegmentError::Read)?;
-        reader.seek(end.watermark.durable_to.offset());
-        while reader.offset() < end.end {
-            let record = reader.expect_record().map_err(SegmentError::Read)?;
-            if record.kind != RecordKind::Group {
-                f(record)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Truncates the previously newest segment at the position where the new one continues.
-    fn cut_old_tail(&self, tail: &Tail) -> Result<(), WalError> {
-        if let Tail::Kept { segment, end } = tail {
-            let keep = end.watermark.durable_to.offset();
-            if keep < segment.file_bytes {
-                self.disk.open(&segment.path, OpenMode::ReadWrite)?.set_len(keep)?;
-            }
-        }
-        Ok(())
     }
 
     /// Removes files, and syncs the directory so that they stay removed.
@@ -853,64 +742,17 @@ impl<'a, 'v> Recovery<'a, 'v> {
         }
         for path in paths {
             self.disk.remove(&path)?;
-            self.report.removed.push(path);
+            self.found.report.removed.push(path);
         }
         Ok(self.disk.sync_dir(&self.options.dir)?)
     }
 }
 
-/// Writes records into a new segment, a megabyte at a time.
-struct Copier<'a> {
-    file: &'a dyn File,
-    at: LogPos,
-    /// Records that are not written yet.
-    bytes: Vec<u8>,
-}
-
-impl<'a> Copier<'a> {
-    /// Starts writing at the position `at` of `file`.
-    fn new(file: &'a dyn File, at: LogPos) -> Self {
-        Self { file, at, bytes: Vec::new() }
-    }
-
-    fn add(&mut self, record: &Record<'_>) -> Result<(), Failure> {
-        format::put_record(&mut self.bytes, record.kind, record.index, record.aux, record.payload);
-        if self.bytes.len() < 1 << 20 { Ok(()) } else { self.write_out() }
-    }
-
-    /// Writes the buffered records, with checksums for their new position.
-    fn write_out(&mut self) -> Result<(), Failure> {
-        format::seal(&mut self.bytes, self.at);
-        self.file.write_at(self.at.offset(), &self.bytes).map_err(Failure::of_write)?;
-        self.at = self.at.plus(self.bytes.len());
-        self.bytes.clear();
-        Ok(())
-    }
-
-    /// Writes the remaining records, and returns the position after them.
-    fn finish(mut self) -> Result<LogPos, Failure> {
-        self.write_out()?;
-        Ok(self.at)
-    }
-}
-
-/// Why the new segment could not be created: writing it failed, or reading the old one did.
-enum SegmentError {
-    Write(Failure),
-    Read(WalError),
-}
-
-impl From<Failure> for SegmentError {
-    fn from(failure: Failure) -> Self {
-        Self::Write(failure)
-    }
-}
-
-/// Whether an open has found a log without a clean end.
-#[must_use]
-pub fn was_left_open(report: &RecoveryReport) -> bool {
-    let is_clean_end = |path: &PathBuf| path.extension().is_some_and(|it| it == "end");
-    report.segments > 0 && !report.removed.iter().any(is_clean_end)
+/// Moves `records` to the position `at` of a new segment, and returns the position after them.
+fn write_out(file: &dyn File, at: LogPos, records: &mut Vec<u8>) -> Result<LogPos, Failure> {
+    format::seal(records, at);
+    file.write_at(at.offset(), records).map_err(Failure::of_write)?;
+    Ok(at.plus(records.drain(..).len()))
 }
 
 #[cfg(test)]

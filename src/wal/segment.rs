@@ -98,11 +98,11 @@ impl SegmentReader {
         }
         let header = self.fill(at, RECORD_HEADER_BYTES)?;
         let header = header.first_chunk().expect("filled to the length of a header");
-        let raw = match format::check_header(header) {
+        let raw @ (_, len) = match format::check_header(header) {
             Ok(raw) => raw,
             Err(fault) => return Ok(Err(fault)),
         };
-        let need = record_bytes(raw.len) as u64;
+        let need = record_bytes(len) as u64;
         if have < need {
             return Ok(Err(RecordFault::CutShort { need, have }));
         }
@@ -117,7 +117,9 @@ impl SegmentReader {
     pub fn expect_record(&mut self) -> Result<Record<'_>, WalError> {
         let file = Arc::clone(&self.file);
         let offset = self.offset;
-        self.next_record()?.map_err(|fault| WalError::corrupt(file.path(), offset, fault))
+        self.next_record()?.map_err(|fault| {
+            WalError::corrupt(file.path(), offset, fault.expected(), fault.found())
+        })
     }
 
     /// The first valid group header at or after `from`. Groups are found by their marker at any
@@ -246,15 +248,13 @@ impl ScanEnd {
         if !self.is_damage() {
             return Ok(());
         }
-        let mut error = WalError::corrupt(path, self.end, self.fault);
-        if let WalError::Corrupt { expected, .. } = &mut error {
-            *expected = format!(
-                "{expected} (the group at offset {} records that the log was durable up to offset {})",
-                self.watermark.group.offset(),
-                self.watermark.durable_to.offset()
-            );
-        }
-        Err(error)
+        let expected = format!(
+            "{} (the group at offset {} records that the log was durable up to offset {})",
+            self.fault.expected(),
+            self.watermark.group.offset(),
+            self.watermark.durable_to.offset()
+        );
+        Err(WalError::corrupt(path, self.end, expected, self.fault.found()))
     }
 }
 
@@ -319,15 +319,8 @@ impl SegmentWriter {
             format::put_record(&mut group, kind, index, aux, payload);
         }
         let start = SEGMENT_HEADER_BYTES as u64;
-        let header = SegmentHeader {
-            kind,
-            id,
-            first_index: 0,
-            continues: LogPos::ZERO,
-            born_durable_to: start + group.len() as u64,
-            recycled_from: 0,
-        };
-        format::set_watermark(&mut group, LogPos::ZERO);
+        let durable_to = start + group.len() as u64;
+        let header = SegmentHeader { born_durable_to: durable_to, ..SegmentHeader::new(kind, id) };
         format::seal(&mut group, LogPos::new(id, start));
         let mut bytes = header.encode().to_vec();
         bytes.extend_from_slice(&group);
@@ -335,7 +328,6 @@ impl SegmentWriter {
         file.write_at(0, &bytes)?;
         file.sync_data()?;
         let path = path.to_path_buf();
-        let durable_to = header.born_durable_to;
         Ok(Self { file, path, id, durable_to, filled_to: 0, group: new_group(), failed: false })
     }
 
@@ -387,7 +379,7 @@ impl SegmentWriter {
     fn check_not_failed(&self) -> Result<(), WalError> {
         if self.failed {
             return Err(WalError::Poisoned {
-                first: format!("{}: an earlier commit failed", self.path().display()),
+                first: format!("{}: an earlier commit failed", self.path.display()),
             });
         }
         Ok(())
@@ -401,12 +393,6 @@ impl SegmentWriter {
     /// The error with the present name of the file.
     fn named(&self, error: IoError) -> IoError {
         IoError { path: self.path.clone(), ..error }
-    }
-
-    /// The file's path.
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.path
     }
 
     /// Bytes that are durable.

@@ -1,6 +1,6 @@
 //! [`SegmentHeader`]: the first bytes of a segment. `proto-spec/wal.md` specifies them.
 
-use super::error::{ADVICE, WalError};
+use super::error::WalError;
 use super::format::{LogKind, LogPos, SEGMENT_HEADER_BYTES, VERSION, records_its_end};
 use beachdb_base::checksum;
 use beachdb_base::limits::MAX_FILE_NUMBER;
@@ -28,6 +28,11 @@ pub struct SegmentHeader {
 }
 
 impl SegmentHeader {
+    /// The header of a new file that continues no other, and has no records yet.
+    pub(super) const fn new(kind: LogKind, id: u64) -> Self {
+        let continues = LogPos::ZERO;
+        Self { kind, id, first_index: 0, continues, born_durable_to: 0, recycled_from: 0 }
+    }
     /// The bytes of the header.
     #[must_use]
     pub fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
@@ -54,28 +59,17 @@ impl SegmentHeader {
 
     /// Decodes the header of the file `path`; `kind` is the kind that is wanted, `None` for any.
     pub fn decode(bytes: &[u8], kind: Option<LogKind>, path: &Path) -> Result<Self, WalError> {
-        let corrupt = |offset: u64, expected: String, found: String| WalError::Corrupt {
-            path: path.to_path_buf(),
-            offset,
-            expected,
-            found,
-            advice: ADVICE,
-        };
+        let corrupt = |offset, expected, found| WalError::corrupt(path, offset, expected, found);
         if bytes.len() < SEGMENT_HEADER_BYTES {
             let expected = format!("a segment header of {SEGMENT_HEADER_BYTES} bytes");
-            return Err(corrupt(
-                0,
-                expected,
-                format!("the end of the file after {} bytes", bytes.len()),
-            ));
+            let found = format!("the end of the file after {} bytes", bytes.len());
+            return Err(corrupt(0, expected, found));
         }
         let bytes = &bytes[..SEGMENT_HEADER_BYTES];
         let Some(found_kind) = LogKind::from_magic(&bytes[..8]) else {
             let found = format!("\"{}\"", bytes[..8].escape_ascii());
             let Some(kind) = kind else {
-                let path = path.to_path_buf();
-                let expected = "log";
-                return Err(WalError::WrongKind { path, expected, found });
+                return Err(WalError::WrongKind { path: path.into(), expected: "log", found });
             };
             let expected = format!("the magic \"{}\"", kind.magic().escape_ascii());
             return Err(corrupt(0, expected, found));
@@ -94,11 +88,8 @@ impl SegmentHeader {
         }
         let version = BigEndian::read_u32(&bytes[12..16]);
         if version != VERSION {
-            return Err(WalError::NewerVersion {
-                path: path.to_path_buf(),
-                found: version,
-                supported: VERSION,
-            });
+            let path = path.to_path_buf();
+            return Err(WalError::NewerVersion { path, found: version, supported: VERSION });
         }
         let id = BigEndian::read_u64(&bytes[16..24]);
         let born = LogPos(BigEndian::read_u64(&bytes[40..48]));

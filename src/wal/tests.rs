@@ -112,9 +112,9 @@ fn one_group_is_in_flight_and_the_rest_collects() {
     assert_eq!(job.bytes(), RECORD_HEADER_BYTES + record_bytes(11), "a group with one record");
     let last = (2..=5).map(|i| put(&mut writer, i)).last().unwrap();
     assert!(writer.next_group().is_none() && writer.in_flight() && writer.pending_bytes() > 0);
-    let before = writer.durable_to();
+    let before = writer.durable_to;
     assert_eq!(writer.group_done(job.run()).unwrap(), first);
-    assert!(writer.durable_to() > before);
+    assert!(writer.durable_to > before);
     let job = writer.next_group().unwrap();
     assert_eq!(writer.group_done(job.run()).unwrap(), last);
     assert_eq!((writer.pending_bytes(), writer.last_written()), (0, last));
@@ -169,7 +169,7 @@ fn marks_are_64_kib_apart_and_at_the_first_data_of_a_group_and_behind_a_truncati
         writer.append(RecordKind::Data, index, 0, b"new");
     }
     writer.sync_blocking().unwrap();
-    let group = writer.last_group().unwrap();
+    let group = writer.last_group.unwrap();
     let first = RECORD_HEADER_BYTES as u64;
     let expected = [
         (2, first, false),
@@ -204,7 +204,7 @@ fn a_written_and_unsynced_group_survives_the_process_but_not_the_machine() {
             put_and_sync(&mut writer, 1..=1);
             put(&mut writer, 2);
             write_unsynced(&mut writer);
-            assert!(writer.durable_to() < writer.written_to());
+            assert!(writer.durable_to < writer.written_to());
             disk.crash(kind);
             disk.restart();
             let (_, report, found) = open_log(&disk).unwrap();
@@ -225,7 +225,7 @@ fn rotation_syncs_the_segment_that_unsynced_groups_have_filled() {
         for index in 1..=38 {
             writer.append(RecordKind::Data, index, 0, &[index as u8; 40]);
             write_unsynced(&mut writer);
-            assert_eq!((writer.segments(), writer.durable_to()), (1, LogPos::new(1, 64)));
+            assert_eq!((writer.segments(), writer.durable_to), (1, LogPos::new(1, 64)));
         }
         writer.append(RecordKind::Data, 39, 0, &[39; 40]);
         (disk, writer)
@@ -233,7 +233,7 @@ fn rotation_syncs_the_segment_that_unsynced_groups_have_filled() {
     for seed in 0..20 {
         let (disk, mut writer) = filled(seed);
         write_unsynced(&mut writer);
-        assert_eq!((writer.segments(), writer.durable_to()), (2, writer.written_to()));
+        assert_eq!((writer.segments(), writer.durable_to), (2, writer.written_to()));
         disk.crash(CrashKind::PowerLoss);
         disk.restart();
         assert_eq!(open_log(&disk).unwrap().2, (1..=39).collect::<Vec<_>>());
@@ -262,7 +262,7 @@ fn synced_group_begins_the_next_segment_when_unsynced_ones_have_made_one_longer(
     }
     assert_eq!(writer.segments(), 1);
     put_and_sync(&mut writer, 21..=21);
-    assert_eq!((writer.segments(), writer.durable_to()), (2, writer.written_to()));
+    assert_eq!((writer.segments(), writer.durable_to), (2, writer.written_to()));
     drop(writer);
     assert_eq!(open_log(&disk).unwrap().2, (1..=21).collect::<Vec<_>>());
 }
@@ -338,7 +338,7 @@ fn an_unsynced_segment_is_synced_once_before_it_is_full() {
     maintain_once(&mut writer);
     writer.append(RecordKind::Data, 6, 0, &[7; 600]);
     write_unsynced(&mut writer);
-    assert_eq!((writer.segments(), writer.durable_to()), (1, LogPos::new(1, 64)));
+    assert_eq!((writer.segments(), writer.durable_to), (1, LogPos::new(1, 64)));
     maintain_once(&mut writer);
     assert!(writer.maintenance().is_none(), "it was synced and written back");
     disk.crash(CrashKind::PowerLoss);
@@ -369,7 +369,7 @@ fn next_group_syncs_what_was_written_without_a_sync() {
     assert!(writer.next_group_unsynced().is_none());
     let job = writer.next_group().expect("the sync is still owed");
     assert_eq!(writer.group_done(job.run()).unwrap(), id);
-    assert_eq!(writer.durable_to(), writer.written_to());
+    assert_eq!(writer.durable_to, writer.written_to());
     assert!(writer.next_group().is_none());
 }
 
@@ -382,7 +382,11 @@ fn a_state_that_was_written_and_not_synced_survives_the_process() {
     drop(writer);
     for _ in 0..2 {
         let (writer, report, _) = open_log(&disk).unwrap();
-        assert_eq!(writer.state(1), Some((0, b"vote".as_slice())), "{report}");
+        assert_eq!(
+            writer.contents(RecoveryReport::default()).state(1),
+            Some((0, b"vote".as_slice())),
+            "{report}"
+        );
     }
 }
 
@@ -453,8 +457,8 @@ fn states_are_carried_past_the_release_of_their_segment() {
     drop(writer);
     let (writer, _, found) = open_log(&disk).unwrap();
     assert!(found[0] > 30 && found.ends_with(&[59, 60]), "{found:?}");
-    assert_eq!(writer.state(0), Some((10, b"new".as_slice())));
-    assert_eq!(writer.state(5), Some((0, b"five".as_slice())));
+    assert_eq!(writer.contents(RecoveryReport::default()).state(0), Some((10, b"new".as_slice())));
+    assert_eq!(writer.contents(RecoveryReport::default()).state(5), Some((0, b"five".as_slice())));
 }
 
 /// Records of one size, so that in a recycled segment the old ones stand exactly where new ones
@@ -786,7 +790,7 @@ fn the_log_is_cut_at_a_torn_record_even_if_valid_ones_follow_it() {
 fn damage_below_a_watermark_is_refused_by_name_and_changes_nothing() {
     let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=3);
-    let at = writer.last_group().unwrap();
+    let at = writer.last_group.unwrap();
     put_and_sync(&mut writer, 4..=5);
     drop(writer);
     disk.flip(segment(at.segment()), at.offset() + 50, 4);

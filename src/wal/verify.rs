@@ -6,6 +6,7 @@
 //! The writer may release or recycle a segment while it is read. Damage is therefore reported only
 //! if the segment is still part of the log, and rereading it from the start fails too.
 
+use super::Options;
 use super::error::WalError;
 use super::format::{LogKind, LogPos, RecordFault};
 use super::lost_end::CleanEnds;
@@ -22,9 +23,7 @@ const READINGS: u32 = 3;
 /// A verification of a log that proceeds in bounded steps.
 pub struct LogCheck {
     disk: Arc<dyn Disk>,
-    kind: LogKind,
-    dir: PathBuf,
-    needed_from: u64,
+    options: Options,
     clean_ends: CleanEnds,
     left: VecDeque<ChainSegment>,
     current: Option<SegmentReader>,
@@ -55,9 +54,10 @@ impl LogCheck {
     ) -> Result<Self, WalError> {
         // The clean end is read first, so that it cannot be newer than the list of segments.
         let clean_ends = CleanEnds::read(&*disk, &dir)?;
+        let options = Options { needed_from, ..Options::new(kind, dir) };
         let mut reading = 1;
         let left = loop {
-            match Chain::read(&*disk, kind, &dir, needed_from) {
+            match Chain::of(&*disk, &options) {
                 // A segment may have been released between the list of names and the look at its
                 // header.
                 Err(_) if reading < READINGS => reading += 1,
@@ -66,9 +66,7 @@ impl LogCheck {
         };
         Ok(Self {
             disk,
-            kind,
-            dir,
-            needed_from,
+            options,
             clean_ends,
             left,
             current: None,
@@ -114,7 +112,7 @@ impl LogCheck {
 
     /// Whether the log still has a segment with the same header.
     fn is_in_use(&self, segment: &ChainSegment) -> Result<bool, WalError> {
-        let chain = Chain::read(&*self.disk, self.kind, &self.dir, self.needed_from)?;
+        let chain = Chain::of(&*self.disk, &self.options)?;
         Ok(chain.segments.iter().any(|now| now.header == segment.header))
     }
 

@@ -40,8 +40,8 @@ use super::error::WalError;
 use super::format::{self, LogPos, RECORD_HEADER_BYTES, RecordKind, record_bytes};
 use super::lost_end::CleanEnd;
 use super::segment_header::SegmentHeader;
-use super::{Options, segment::new_group};
-use beachdb_base::limits::{LOG_SHORT_SEGMENT_BYTES, MAX_GROUP_BYTES, MAX_SEGMENT_BYTES};
+use super::{Contents, Options, RecoveryReport, segment::new_group};
+use beachdb_base::limits::{MAX_GROUP_BYTES, MAX_SEGMENT_BYTES};
 use beachdb_env::{Disk, File, IoError};
 use job::{GroupDone, GroupJob, Reserve, Rotation, Work, Written};
 use maintenance::{Spares, WriteBack};
@@ -69,19 +69,6 @@ pub(super) struct Segment {
 
 /// The newest value of every state slot: slot -> (aux, payload).
 pub(super) type States = BTreeMap<u64, (u64, Vec<u8>)>;
-
-/// The recovered state from which [`Writer::new`] starts.
-pub(super) struct Parts {
-    pub disk: Arc<dyn Disk>,
-    pub options: Options,
-    pub segments: VecDeque<Segment>,
-    pub file: Arc<dyn File>,
-    /// The end of the newest segment's records; all of it is durable.
-    pub end: LogPos,
-    pub states: States,
-    pub next_index: u64,
-    pub has_reserve: bool,
-}
 
 /// Appends records to a log in groups. At most one group is in flight.
 pub struct Writer {
@@ -118,7 +105,7 @@ pub struct Writer {
     /// The last append of the newest written group. It never exceeds `last_append`.
     last_written: AppendId,
     /// The position of the last written group.
-    last_group: Option<LogPos>,
+    pub(super) last_group: Option<LogPos>,
     /// Where data of the last written group is.
     last_marks: Vec<DataMark>,
     /// A truncation was appended and no data since.
@@ -129,14 +116,6 @@ pub struct Writer {
     use_reserve: bool,
     /// Whether the next group begins a new segment, even if it fits in the present one.
     must_rotate: bool,
-}
-
-/// Makes the next group begin a new segment. The present segments are never recycled, so no file
-/// has their data after their release. Returns the highest index of the written data.
-pub fn retire_segments(writer: &mut Writer) -> u64 {
-    writer.must_rotate = true;
-    writer.spares.retire_below(writer.next_segment);
-    writer.segments.iter().filter_map(|segment| segment.max_data).max().unwrap_or(0)
 }
 
 /// What a [`Writer`] is doing.
@@ -172,6 +151,7 @@ impl fmt::Debug for Writer {
 }
 
 /// Records that are written and synced together.
+#[derive(Default)]
 pub(super) struct Group {
     /// The group header and the records, unsealed until the job runs.
     pub bytes: Vec<u8>,
@@ -217,14 +197,7 @@ pub const MARK_EVERY_BYTES: usize = 64 << 10;
 
 impl Group {
     fn new() -> Box<Self> {
-        Box::new(Self {
-            bytes: new_group(),
-            last: AppendId(0),
-            max_data: None,
-            next_index: None,
-            states: Vec::new(),
-            marks: Vec::new(),
-        })
+        Box::new(Self { bytes: new_group(), ..Self::default() })
     }
 
     /// Whether the group has only its header.
@@ -252,22 +225,30 @@ impl Group {
 }
 
 impl Writer {
-    pub(super) fn new(parts: Parts) -> Self {
-        let newest = parts.segments.back().expect("a log has a segment").id;
+    /// Continues a recovered log. `file` is that of the last segment, which is durable.
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        options: Options,
+        segments: VecDeque<Segment>,
+        file: Arc<dyn File>,
+        found: &Contents,
+        has_reserve: bool,
+    ) -> Self {
+        let &Segment { id, used, .. } = segments.back().expect("a log has a segment");
         Self {
-            spares: Spares::new(parts.has_reserve),
+            spares: Spares::new(has_reserve),
             write_back: WriteBack::default(),
-            owes_clean_end: format::records_its_end(parts.options.kind),
-            disk: parts.disk,
-            options: parts.options,
-            segments: parts.segments,
-            file: parts.file,
-            written_to: parts.end,
-            durable_to: parts.end,
+            owes_clean_end: format::records_its_end(options.kind),
+            disk,
+            options,
+            segments,
+            file,
+            written_to: LogPos::new(id, used),
+            durable_to: LogPos::new(id, used),
             watermarked: true,
-            next_segment: newest + 1,
-            next_index: parts.next_index,
-            states: parts.states,
+            next_segment: id + 1,
+            next_index: found.next_index,
+            states: found.states.clone(),
             state: State::Idle,
             queue: VecDeque::new(),
             pending: Group::new(),
@@ -399,8 +380,8 @@ impl Writer {
         // Record it outside the segment too, because a cut would remove the watermark.
         let mut clean_end = None;
         if std::mem::take(&mut self.owes_clean_end) {
-            let end = CleanEnd::new(&self.disk, &self.options.dir, self.durable_to);
-            clean_end = Some(Box::new(end));
+            let (disk, dir) = (Arc::clone(&self.disk), self.options.dir.clone());
+            clean_end = Some(Box::new(CleanEnd { disk, dir, durable_to: self.durable_to }));
         }
 
         let work = Work::Close { file: Arc::clone(&self.file), at: self.written_to, clean_end };
@@ -420,9 +401,8 @@ impl Writer {
 
     /// The offset at which the newest segment is full. Unsynced groups may grow it further.
     pub(super) fn capacity(&self, sync: bool) -> u64 {
-        let file_bytes = self.newest_file_bytes();
         let usual = if self.options.preallocate {
-            file_bytes.max(self.options.segment_bytes.min(LOG_SHORT_SEGMENT_BYTES))
+            self.newest_file_bytes().max(self.options.short_bytes())
         } else {
             self.options.segment_bytes
         };
@@ -454,8 +434,14 @@ impl Writer {
         let must_rotate = std::mem::take(&mut self.must_rotate);
         let work = if !must_rotate && self.end_offset_with(group.bytes.len()) <= capacity {
             format::set_watermark(&mut group.bytes, self.durable_to);
-            let use_reserve = std::mem::take(&mut self.use_reserve);
-            let reserve = if use_reserve { Some(Box::new(self.reserve())) } else { None };
+            let mut reserve = None;
+            if std::mem::take(&mut self.use_reserve) {
+                // The segment grows to the length of a short one, so that the next groups fit too.
+                let file_bytes = self.newest_file_bytes();
+                let zeros = file_bytes..file_bytes.max(self.options.short_bytes());
+                let (disk, dir) = (Arc::clone(&self.disk), self.options.dir.clone());
+                reserve = Some(Box::new(Reserve { disk, dir, zeros }));
+            }
             Work::Append { file: Arc::clone(&self.file), at: self.written_to, reserve }
         } else {
             // The job syncs the old segment first, so the watermark can cover all of it.
@@ -470,18 +456,6 @@ impl Writer {
         }
         let ahead = self.write_back.sync.clone();
         GroupJob { group: Some(group), work, sync, ahead }
-    }
-
-    /// Plans how a job uses the reserve's space. It extends the current segment to the length of a
-    /// short segment, so that the next groups fit too.
-    fn reserve(&self) -> Reserve {
-        let file_bytes = self.newest_file_bytes();
-        let short = self.options.segment_bytes.min(LOG_SHORT_SEGMENT_BYTES);
-        Reserve {
-            disk: Arc::clone(&self.disk),
-            dir: self.options.dir.clone(),
-            zeros: file_bytes..file_bytes.max(short),
-        }
     }
 
     /// The offset in the newest segment at which the next one should be ready.
@@ -506,12 +480,10 @@ impl Writer {
             disk: Arc::clone(&self.disk),
             options: self.options.clone(),
             header: SegmentHeader {
-                kind: self.options.kind,
-                id,
                 first_index: self.next_index,
                 continues: self.written_to,
-                born_durable_to: 0,
                 recycled_from,
+                ..SegmentHeader::new(self.options.kind, id)
             },
             preamble: preamble(&self.states, self.written_to),
             spare,
@@ -533,9 +505,9 @@ impl Writer {
             State::Stopped { .. } => {}
             State::Idle | State::DiskFull(_) => panic!("a group that is not in flight is done"),
         }
-        self.spares.group_is_done();
+        self.spares.rotating = false;
         if done.reserve_used {
-            self.spares.reserve_is_gone();
+            self.spares.has_reserve = false;
         }
 
         debug_assert!(self.durable_to <= self.written_to);
@@ -643,18 +615,16 @@ impl Writer {
     pub fn close_blocking(&mut self) -> Result<(), WalError> {
         self.check()?;
         while let Some(job) = self.close() {
-            match self.group_done(job.run()) {
+            let done = self.group_done(job.run());
+            let is_all_durable = self.durable_to == self.written_to && self.queued_bytes == 0;
+            match done {
                 // All records are durable. Only the last watermark is missing, and the next start
                 // does not need it.
-                Err(WalError::DiskFull { .. }) if self.is_all_durable() => return Ok(()),
+                Err(WalError::DiskFull { .. }) if is_all_durable => return Ok(()),
                 done => done?,
             };
         }
         Ok(())
-    }
-
-    fn is_all_durable(&self) -> bool {
-        self.durable_to == self.written_to && self.queued_bytes == 0
     }
 
     /// Fails with [`WalError::Poisoned`] when the log has stopped.
@@ -671,6 +641,21 @@ impl Writer {
         self.use_reserve = true;
     }
 
+    /// Makes the next group begin a new segment. The present segments are never recycled, so no
+    /// file has their data after their release. Returns the highest index of the written data.
+    pub fn retire_segments(&mut self) -> u64 {
+        self.must_rotate = true;
+        self.spares.retired_below = self.next_segment;
+        self.segments.iter().filter_map(|segment| segment.max_data).max().unwrap_or(0)
+    }
+
+    /// The log as [`read`](crate::read) describes it, for the `report` of its open.
+    #[must_use]
+    pub fn contents(&self, report: RecoveryReport) -> Contents {
+        let states = self.states.clone();
+        Contents { report, next_index: self.next_index, was_cut: false, states }
+    }
+
     /// Bytes appended and neither written nor in flight.
     #[must_use]
     pub const fn pending_bytes(&self) -> usize {
@@ -683,23 +668,10 @@ impl Writer {
         matches!(self.state, State::InFlight)
     }
 
-    /// Everything before this is durable.
-    #[must_use]
-    pub const fn durable_to(&self) -> LogPos {
-        self.durable_to
-    }
-
     /// Everything before this is written, durable or not.
     #[must_use]
     pub const fn written_to(&self) -> LogPos {
         self.written_to
-    }
-
-    /// Where the last written group's header is; its records follow it without a gap, in the order
-    /// of their appends.
-    #[must_use]
-    pub const fn last_group(&self) -> Option<LogPos> {
-        self.last_group
     }
 
     /// The positions of data in the last written group, in ascending order.
@@ -743,12 +715,6 @@ impl Writer {
     /// The segments that are not released, oldest first: id, path, and bytes of records.
     pub fn segment_files(&self) -> impl Iterator<Item = (u64, &Path, u64)> {
         self.segments.iter().map(|s| (s.id, s.path.as_path(), s.used))
-    }
-
-    /// The newest state of `slot`: (aux, payload).
-    #[must_use]
-    pub fn state(&self, slot: u64) -> Option<(u64, &[u8])> {
-        self.states.get(&slot).map(|(aux, payload)| (*aux, payload.as_slice()))
     }
 }
 

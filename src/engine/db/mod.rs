@@ -397,7 +397,7 @@ impl Db {
 
         db.inner.lead().release_log();
         let mut flushed = db.inner.wait_for_flushes();
-        if wal::was_left_open(&db.recovery) {
+        if db.recovery.was_left_open() {
             flushed = flushed.and_then(|()| upkeep::catch_up(&db.inner, &db.inner.lead()));
         }
         if let Err(e) = failure.map_or(flushed, |e| Err(e.into())) {

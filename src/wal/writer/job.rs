@@ -18,7 +18,6 @@ use crate::files::{Failure, discard, fill_with_zeros, free_reserve, publish, tem
 use crate::format::{self, LogPos, SEGMENT_HEADER_BYTES};
 use crate::lost_end::CleanEnd;
 use crate::segment_header::SegmentHeader;
-use beachdb_base::limits::LOG_SHORT_SEGMENT_BYTES;
 use beachdb_env::{Disk, File, IoError, OpenMode};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -165,8 +164,7 @@ fn sync_segment(file: &dyn File, ahead: Option<&SyncAhead>) -> Result<(), Failur
     // find the records.
     if file.is_removed().map_err(Failure::of_sync)? {
         let source = std::io::Error::new(std::io::ErrorKind::NotFound, "the file was removed");
-        let path = file.path().to_path_buf();
-        return Err(Failure::of_sync(IoError { op: "fdatasync", path, offset: None, source }));
+        return Err(Failure::of_sync(IoError::new("fdatasync", file.path(), None, source)));
     }
     Ok(())
 }
@@ -236,8 +234,7 @@ impl Rotation {
         let id = self.header.id;
         let start = LogPos::new(id, SEGMENT_HEADER_BYTES as u64);
         let group_at = start.plus(self.preamble.len());
-        let to = group_at.plus(group.len());
-        self.header.born_durable_to = to.offset();
+        self.header.born_durable_to = group_at.plus(group.len()).offset();
         format::seal(&mut self.preamble, start);
         format::seal(group, group_at);
 
@@ -247,8 +244,7 @@ impl Rotation {
             Some(spare) => spare.clone(),
             None => temporary_path(&self.options, id),
         };
-        let content = [self.preamble.as_slice(), group];
-        match self.write_and_publish(&temporary, &content, group_at, to) {
+        match self.write_and_publish(&temporary, group, group_at) {
             Err(failure) if failure.retryable => {
                 discard(&*self.disk, &temporary);
                 Err(failure)
@@ -261,57 +257,31 @@ impl Rotation {
     fn write_and_publish(
         &self,
         temporary: &Path,
-        content: &[&[u8]],
+        group: &[u8],
         group_at: LogPos,
-        to: LogPos,
     ) -> Result<Written, Failure> {
-        let is_spare = self.spare.is_some();
-        let (file, file_bytes) = new_segment_file(
-            &*self.disk,
-            &self.options,
-            temporary,
-            is_spare,
-            &self.header,
-            content,
-        )?;
+        let mode = if self.spare.is_some() { OpenMode::ReadWrite } else { OpenMode::CreateNew };
+        let file = self.disk.open(temporary, mode).map_err(Failure::of_write)?;
+        file.write_at(SEGMENT_HEADER_BYTES as u64, &self.preamble).map_err(Failure::of_write)?;
+        file.write_at(group_at.offset(), group).map_err(Failure::of_write)?;
+        let to = group_at.plus(group.len());
+
+        // Allocate space for later groups now, so that their syncs need not update file metadata. A
+        // spare already has its space.
+        let mut file_bytes = to.offset();
+        if self.spare.is_some() {
+            file_bytes = file.len().map_err(Failure::of_write)?;
+        } else if self.options.preallocate {
+            file_bytes = file_bytes.max(self.options.short_bytes());
+            fill_with_zeros(&*file, to.offset(), file_bytes).map_err(Failure::of_write)?;
+        }
+
+        // The header is last, because it records the file's length.
+        file.write_at(0, &self.header.encode_filled(file_bytes)).map_err(Failure::of_write)?;
+        file.sync_data().map_err(Failure::of_sync)?;
         let path = publish(&*self.disk, &self.options, temporary, self.header.id)?;
         Ok(Written::Rotated { file, path, group_at, to, file_bytes })
     }
-}
-
-/// Writes `header` and `content` to the spare `path`, or to a new file which is then zero-filled to
-/// a short segment's length, and syncs it. Returns the file and its length.
-fn new_segment_file(
-    disk: &dyn Disk,
-    options: &Options,
-    path: &Path,
-    is_spare: bool,
-    header: &SegmentHeader,
-    content: &[&[u8]],
-) -> Result<(Arc<dyn File>, u64), Failure> {
-    let mode = if is_spare { OpenMode::ReadWrite } else { OpenMode::CreateNew };
-    let file = disk.open(path, mode).map_err(Failure::of_write)?;
-    let mut at = SEGMENT_HEADER_BYTES as u64;
-    for part in content {
-        file.write_at(at, part).map_err(Failure::of_write)?;
-        at += part.len() as u64;
-    }
-
-    // Allocate space for later groups now, so that their syncs need not update file metadata. A
-    // spare already has its space.
-    let mut file_bytes = at;
-    if is_spare {
-        file_bytes = file.len().map_err(Failure::of_write)?;
-    } else if options.preallocate {
-        let short = options.segment_bytes.min(LOG_SHORT_SEGMENT_BYTES);
-        fill_with_zeros(&*file, at, short).map_err(Failure::of_write)?;
-        file_bytes = at.max(short);
-    }
-
-    // The header is last, because it records the file's length.
-    file.write_at(0, &header.encode_filled(file_bytes)).map_err(Failure::of_write)?;
-    file.sync_data().map_err(Failure::of_sync)?;
-    Ok((file, file_bytes))
 }
 
 /// Serializes the background sync of a segment with the log's own syncs. After a failure every
@@ -325,9 +295,8 @@ impl SyncAhead {
     pub fn sync(&self, file: &dyn File) -> Result<(), Failure> {
         let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(failure) = &*failure {
-            let path = file.path().to_path_buf();
             let source = std::io::Error::other(failure.clone());
-            return Err(Failure::of_sync(IoError { op: "fdatasync", path, offset: None, source }));
+            return Err(Failure::of_sync(IoError::new("fdatasync", file.path(), None, source)));
         }
         file.sync_data().map_err(|error| {
             *failure = Some(error.to_string());

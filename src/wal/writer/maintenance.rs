@@ -22,7 +22,7 @@
 //!
 //! A released segment is recycled only while there are fewer than
 //! [`Options::max_spares`](crate::Options::max_spares) spares. A recycled file keeps its old data
-//! until that is overwritten, so the owner can [retire](crate::retire_segments) segments.
+//! until that is overwritten, so the owner can [retire](Writer::retire_segments) segments.
 //!
 //! Invariants:
 //! - Segments are released oldest first, with the directory synced after each, so that a crash
@@ -40,7 +40,7 @@ use crate::format::LogPos;
 use beachdb_base::limits::{LOG_RESERVE_BYTES, LOG_SHORT_SEGMENT_BYTES};
 use beachdb_env::{Disk, File, IoError, OpenMode};
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The extension of spares.
@@ -68,7 +68,7 @@ impl Spare {
 }
 
 /// What the writer knows of its spares.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Spares {
     ready: Vec<Spare>,
     next_number: u64,
@@ -77,8 +77,8 @@ pub(super) struct Spares {
     filling: bool,
     releasing: bool,
     /// A rotation is under way, so the writer still has the position in the old segment.
-    rotating: bool,
-    has_reserve: bool,
+    pub rotating: bool,
+    pub has_reserve: bool,
     /// The spares were shed, and no segment was begun since.
     shed: bool,
     /// The space that new spares may take. `None` if space is short and no spares are allowed.
@@ -86,33 +86,13 @@ pub(super) struct Spares {
     /// A fill failed: wait for [`Writer::retry_maintenance`] or a release.
     backing_off: bool,
     /// The files of segments with a lower id are not used again.
-    retired_below: u64,
+    pub retired_below: u64,
 }
 
 impl Spares {
-    pub(super) const fn new(has_reserve: bool) -> Self {
-        Self {
-            ready: Vec::new(),
-            next_number: 1,
-            next_bytes: LOG_SHORT_SEGMENT_BYTES,
-            filling: false,
-            releasing: false,
-            rotating: false,
-            has_reserve,
-            shed: false,
-            budget: Some(u64::MAX),
-            backing_off: false,
-            retired_below: 0,
-        }
-    }
-    pub(super) const fn reserve_is_gone(&mut self) {
-        self.has_reserve = false;
-    }
-    pub(super) const fn retire_below(&mut self, id: u64) {
-        self.retired_below = id;
-    }
-    pub(super) const fn group_is_done(&mut self) {
-        self.rotating = false;
+    pub(super) fn new(has_reserve: bool) -> Self {
+        let (next_bytes, budget) = (LOG_SHORT_SEGMENT_BYTES, Some(u64::MAX));
+        Self { next_number: 1, next_bytes, has_reserve, budget, ..Self::default() }
     }
     /// Takes a spare for a new segment.
     pub(super) fn take(&mut self) -> Option<Spare> {
@@ -288,25 +268,24 @@ impl MaintenanceJob {
 /// make other writes fail.
 fn check_free(
     disk: &dyn Disk,
-    path: &std::path::Path,
-    Range { start: filled, end: bytes }: Range<u64>,
+    path: &Path,
+    rest: Range<u64>,
     reserve: bool,
 ) -> Result<(), Failure> {
     // The filled part already has its space.
-    let needed = if reserve { bytes } else { bytes.saturating_mul(2) - filled };
+    let needed = if reserve { rest.end } else { rest.end.saturating_mul(2) - rest.start };
     let Some(dir) = path.parent() else { return Ok(()) };
     match disk.free_bytes(dir) {
         Ok(free) if free < needed => {
             let source = std::io::ErrorKind::StorageFull.into();
-            let path = path.to_path_buf();
-            Err(Failure::of_write(IoError { op: "allocate", path, offset: None, source }))
+            Err(Failure::of_write(IoError::new("allocate", path, None, source)))
         }
         // If the free space is unknown, the write itself will fail.
         _ => Ok(()),
     }
 }
 
-fn fill(disk: &dyn Disk, path: &std::path::Path, part: Range<u64>) -> Result<(), Failure> {
+fn fill(disk: &dyn Disk, path: &Path, part: Range<u64>) -> Result<(), Failure> {
     const PIECE_BYTES: u64 = 1 << 20;
     let mode = if part.start == 0 { OpenMode::CreateNew } else { OpenMode::ReadWrite };
     let file = disk.open(path, mode).map_err(Failure::of_write)?;
@@ -319,7 +298,7 @@ fn fill(disk: &dyn Disk, path: &std::path::Path, part: Range<u64>) -> Result<(),
 }
 
 /// A segment that another process has removed is released too, but becomes no spare.
-fn release(disk: &dyn Disk, dir: &std::path::Path, victim: &mut Victim) -> Result<(), Failure> {
+fn release(disk: &dyn Disk, dir: &Path, victim: &mut Victim) -> Result<(), Failure> {
     let path = &victim.segment.path;
     let moved = match &victim.recycle_as {
         Some(spare) => disk.rename(path, spare),
@@ -342,18 +321,15 @@ impl Writer {
         let capacity = self.capacity(false);
         if let Some(sync) = self.write_back.next_sync(self.durable_to, self.written_to, capacity) {
             let path = self.segments.back().expect("a log has a segment").path.clone();
-            let work = Work::SyncAhead { path, sync };
-            return Some(MaintenanceJob { disk: Arc::clone(&self.disk), work });
+            return self.job(Work::SyncAhead { path, sync });
         }
         if let Some(part) = self.write_back.next(self.durable_to, self.written_to) {
-            let work = Work::WriteBack { file: Arc::clone(&self.file), part };
-            return Some(MaintenanceJob { disk: Arc::clone(&self.disk), work });
+            return self.job(Work::WriteBack { file: Arc::clone(&self.file), part });
         }
         let is_retired = |spare: &mut Spare| spare.has_data_below(self.spares.retired_below);
         let retired: Vec<_> = self.spares.ready.extract_if(.., is_retired).collect();
         if !retired.is_empty() {
-            let work = Work::Shed { spares: retired };
-            return Some(MaintenanceJob { disk: Arc::clone(&self.disk), work });
+            return self.job(Work::Shed { spares: retired });
         }
 
         if !self.options.preallocate || self.spares.filling || self.spares.backing_off {
@@ -367,6 +343,10 @@ impl Writer {
             Work::Fill { path, part: 0..bytes, bytes, reserve: true }
         };
         self.spares.filling = true;
+        self.job(work)
+    }
+
+    fn job(&self, work: Work) -> Option<MaintenanceJob> {
         Some(MaintenanceJob { disk: Arc::clone(&self.disk), work })
     }
 
@@ -402,7 +382,7 @@ impl Writer {
             return None;
         }
         let spares = std::mem::take(&mut self.spares.ready);
-        Some(MaintenanceJob { disk: Arc::clone(&self.disk), work: Work::Shed { spares } })
+        self.job(Work::Shed { spares })
     }
 
     /// Sets the space that new spares may take. `None` means that space is short. Existing spares
@@ -444,8 +424,7 @@ impl Writer {
             return None;
         }
         self.spares.releasing = true;
-        let work = Work::Release { dir: self.options.dir.clone(), victims };
-        Some(MaintenanceJob { disk: Arc::clone(&self.disk), work })
+        self.job(Work::Release { dir: self.options.dir.clone(), victims })
     }
 
     /// Takes the outcome of maintenance.
@@ -482,16 +461,10 @@ impl Writer {
                 }
             }
         }
-        match done.result {
-            Ok(()) => Ok(()),
-            Err(failure) if failure.retryable => Err(WalError::DiskFull { source: failure.error }),
-            Err(failure) => {
-                if failure.sync {
-                    self.stop(&failure.error);
-                }
-                Err(failure.error.into())
-            }
+        if let Err(Failure { error, sync: true, .. }) = &done.result {
+            self.stop(error);
         }
+        Ok(done.result?)
     }
 
     /// How many complete spares are ready to become segments.
