@@ -51,6 +51,7 @@ pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 }
 
 /// Writes the entries of one block after another, straight into the caller's output buffer.
+#[derive(Default)]
 pub(super) struct BlockWriter {
     interval: usize,
     since_restart: usize,
@@ -165,17 +166,9 @@ impl Block {
         let entries_end = tail.and_then(|tail| payload.len().checked_sub(tail));
         match entries_end.and_then(|end| u32::try_from(end).ok()) {
             Some(entries_end) if restarts > 0 && entries_end > 0 => {
-                let part_of = payload.len();
-                let mut block = Self {
-                    payload,
-                    offset,
-                    entries_end,
-                    restarts: restarts as u32,
-                    part_of,
-                    near: [FAR; NEAR_RESTARTS],
-                    block_type,
-                };
-                for i in 0..restarts.min(NEAR_RESTARTS) {
+                let (restarts, empty) = (restarts as u32, Self::of_values(payload, offset));
+                let mut block = Self { entries_end, restarts, block_type, ..empty };
+                for i in 0..block.restarts().min(NEAR_RESTARTS) {
                     block.near[i] = u16::try_from(block.restart(i)).unwrap_or(FAR);
                 }
                 Ok(block)
@@ -415,19 +408,15 @@ pub(super) struct Cursor {
     /// The head of `key`. It is computed from the block, because reading the key just after writing
     /// it would stall the processor.
     head: Head,
-    trailer: u64,
-    is_reference: bool,
-    value: Range<usize>,
-    pos: usize,
-    next: usize,
-    /// Entries directly before `pos`, the nearest last; their keys are in `behind_keys`.
-    behind: Vec<Behind>,
+    at: Position,
+    /// Entries directly before `at`, the nearest last, each with its key's part of `behind_keys`.
+    behind: Vec<(Range<usize>, Position)>,
     behind_keys: Vec<u8>,
 }
 
-/// An earlier entry that was decoded during a step back.
-struct Behind {
-    key: Range<usize>,
+/// A decoded entry without its key.
+#[derive(Default)]
+struct Position {
     trailer: u64,
     is_reference: bool,
     value: Range<usize>,
@@ -437,19 +426,9 @@ struct Behind {
 
 impl Cursor {
     /// Before the first entry of `block`.
-    pub(super) const fn new(block: Block) -> Self {
-        Self {
-            block,
-            key: Vec::new(),
-            head: 0,
-            trailer: 0,
-            is_reference: false,
-            value: 0..0,
-            pos: 0,
-            next: 0,
-            behind: Vec::new(),
-            behind_keys: Vec::new(),
-        }
+    pub(super) fn new(block: Block) -> Self {
+        let (key, behind, behind_keys) = Default::default();
+        Self { block, key, head: 0, at: Position::default(), behind, behind_keys }
     }
 
     /// Moves before the first entry of `block`, and reuses the cursor's buffers.
@@ -462,30 +441,27 @@ impl Cursor {
     pub(super) fn forget(&mut self, next: usize) {
         self.key.clear();
         self.behind.clear();
-        self.next = next;
+        self.at.next = next;
     }
 
     /// Steps to the next entry; `false` at the end, where the position stays.
     #[inline]
     pub(super) fn advance(&mut self) -> Result<bool, Fault> {
-        if self.next >= self.block.entries_end() {
+        if self.at.next >= self.block.entries_end() {
             return Ok(false);
         }
-        let entry = self.block.entry_at(self.next)?;
+        let entry = self.block.entry_at(self.at.next)?;
         if entry.shared > self.key.len() {
-            return Err(self.block.shares_too_much(self.next, entry.shared, self.key.len()));
+            return Err(self.block.shares_too_much(self.at.next, entry.shared, self.key.len()));
         }
         let suffix = entry.value.start - internal_key::TRAILER_BYTES - entry.suffix.len();
         let rest = &self.block.payload[suffix..];
         self.head = internal_key::next_head(self.head, entry.shared, rest, entry.suffix.len());
         self.key.truncate(entry.shared);
         self.key.extend_from_slice(entry.suffix);
-        self.trailer = entry.trailer;
-        self.is_reference = entry.is_reference;
-        self.value = entry.value;
-        self.pos = self.next;
-        self.next = entry.next;
-        prefetch(&self.block.payload, self.next);
+        let Entry { trailer, is_reference, value, next, .. } = entry;
+        self.at = Position { trailer, is_reference, value, pos: self.at.next, next };
+        prefetch(&self.block.payload, self.at.next);
         self.behind.clear();
         Ok(true)
     }
@@ -494,17 +470,17 @@ impl Cursor {
     #[inline]
     pub(super) fn advance_key(&mut self) -> Result<bool, Fault> {
         let entries = &self.block.payload[..self.block.entries_end()];
-        while self.next < entries.len() {
+        while self.at.next < entries.len() {
             // Most older versions have three lengths of one byte, and no bytes of the key.
-            if let [shared, 0, len, ref rest @ ..] = entries[self.next..]
+            if let [shared, 0, len, ref rest @ ..] = entries[self.at.next..]
                 && (shared | len) < 0x80
                 && usize::from(shared) == self.key.len()
                 && let Some(rest) = rest.get(internal_key::TRAILER_BYTES + usize::from(len)..)
             {
-                self.next = entries.len() - rest.len();
+                self.at.next = entries.len() - rest.len();
                 continue;
             }
-            let entry = self.block.entry_at(self.next)?;
+            let entry = self.block.entry_at(self.at.next)?;
             // Only a restart point repeats the bytes of a key.
             let is_same = match entry.shared {
                 0 => entry.suffix == self.key,
@@ -513,7 +489,7 @@ impl Cursor {
             if !is_same {
                 return self.advance();
             }
-            self.next = entry.next;
+            self.at.next = entry.next;
         }
         Ok(false)
     }
@@ -522,16 +498,16 @@ impl Cursor {
     /// has none. Other entries cost a look at their lengths and trailers.
     pub(super) fn advance_to(&mut self, seqs: &Range<u64>) -> Result<bool, Fault> {
         // The key at `known` can be built: it shares nothing, or only bytes of the present key.
-        let mut known = self.next;
-        let mut at = self.next;
+        let mut known = self.at.next;
+        let mut at = self.at.next;
         while at < self.block.entries_end() {
             let entry = self.block.entry_at(at)?;
             if entry.shared == 0 {
                 known = at;
             }
             if seqs.contains(&(entry.trailer >> 8)) {
-                self.next = known;
-                while self.next <= at {
+                self.at.next = known;
+                while self.at.next <= at {
                     self.advance()?;
                 }
                 return Ok(true);
@@ -543,21 +519,17 @@ impl Cursor {
 
     /// Steps to the entry before; `false` at the first one, where the position stays.
     pub(super) fn back(&mut self) -> Result<bool, Fault> {
-        if self.pos == 0 {
+        if self.at.pos == 0 {
             return Ok(false);
         }
         if self.behind.is_empty() {
             self.collect_behind()?;
         }
-        let entry = self.behind.pop().expect("an entry lies before one that is not the first");
+        let (key, at) = self.behind.pop().expect("an entry lies before one that is not the first");
         self.key.clear();
-        self.key.extend_from_slice(&self.behind_keys[entry.key]);
+        self.key.extend_from_slice(&self.behind_keys[key]);
         self.head = internal_key::head(&self.key);
-        self.trailer = entry.trailer;
-        self.is_reference = entry.is_reference;
-        self.value = entry.value;
-        self.pos = entry.pos;
-        self.next = entry.next;
+        self.at = at;
         Ok(true)
     }
 
@@ -568,13 +540,13 @@ impl Cursor {
         let mut high = block.restarts();
         while low < high {
             let middle = low + (high - low) / 2;
-            if block.restart(middle) < self.pos { low = middle + 1 } else { high = middle }
+            if block.restart(middle) < self.at.pos { low = middle + 1 } else { high = middle }
         }
         // In a valid block, the first restart point is at 0.
         let mut pos = if low == 0 { 0 } else { block.restart(low - 1) };
         self.behind_keys.clear();
         let mut last = 0..0;
-        while pos < self.pos {
+        while pos < self.at.pos {
             let entry = block.entry_at(pos)?;
             if entry.shared > last.len() {
                 return Err(block.shares_too_much(pos, entry.shared, last.len()));
@@ -584,13 +556,13 @@ impl Cursor {
             self.behind_keys.extend_from_slice(entry.suffix);
             last = start..self.behind_keys.len();
             let Entry { trailer, is_reference, value, next, .. } = entry;
-            self.behind.push(Behind { key: last.clone(), trailer, is_reference, value, pos, next });
+            self.behind.push((last.clone(), Position { trailer, is_reference, value, pos, next }));
             pos = next;
         }
-        if pos != self.pos {
+        if pos != self.at.pos {
             let found = format!("one that ends at {pos}");
             self.behind.clear();
-            return Err(self.block.fault(self.pos, "an entry that ends here", found));
+            return Err(self.block.fault(self.at.pos, "an entry that ends here", found));
         }
         Ok(())
     }
@@ -635,7 +607,7 @@ impl Cursor {
 
     #[inline]
     pub(super) fn key(&self) -> (&[u8], u64) {
-        (&self.key, self.trailer)
+        (&self.key, self.at.trailer)
     }
 
     /// The head of the user key.
@@ -646,33 +618,33 @@ impl Cursor {
 
     #[inline]
     pub(super) fn value(&self) -> &[u8] {
-        self.block.bytes(self.value.clone())
+        self.block.bytes(self.at.value.clone())
     }
 
     pub(super) fn value_bytes(&self) -> Bytes {
-        self.block.value(self.value.clone())
+        self.block.value(self.at.value.clone())
     }
 
     /// See [`Entry::is_reference`].
     #[inline]
     pub(super) const fn is_reference(&self) -> bool {
-        self.is_reference
+        self.at.is_reference
     }
 
     /// The position of the value in the payload.
     pub(super) fn value_range(&self) -> Range<usize> {
-        self.value.clone()
+        self.at.value.clone()
     }
 
     /// Where the current entry is in the payload.
     #[inline]
     pub(super) const fn range(&self) -> Range<usize> {
-        self.pos..self.next
+        self.at.pos..self.at.next
     }
 
     /// Where the current entry begins in the payload.
     pub(super) const fn pos(&self) -> usize {
-        self.pos
+        self.at.pos
     }
 
     pub(super) const fn block(&self) -> &Block {

@@ -118,7 +118,6 @@ pub struct TableBuilder {
     has_sections: bool,
     dense: Option<Dense>,
     last_trailer: u64,
-    last_value_block: Option<u64>,
     /// The hash of each distinct user key, for the filter.
     key_hashes: Vec<u64>,
     properties: Properties,
@@ -140,7 +139,6 @@ impl TableBuilder {
         let properties = Properties {
             block_bytes: block_bytes as u64,
             restart_interval: restart_interval as u64,
-            smallest_seq: u64::MAX,
             ..Properties::default()
         };
         Self {
@@ -153,7 +151,6 @@ impl TableBuilder {
             has_sections: false,
             dense: None,
             last_trailer: 0,
-            last_value_block: None,
             key_hashes: Vec::new(),
             properties,
             has_versioned: false,
@@ -198,12 +195,6 @@ impl TableBuilder {
         (self.present.separator_bytes() + self.past.separator_bytes()) as u64
     }
 
-    /// Entries so far.
-    #[must_use]
-    pub const fn entries(&self) -> u64 {
-        self.properties.entries
-    }
-
     /// The size of the file so far, including buffered data. It excludes the filter, the index, the
     /// properties, and the footer.
     #[must_use]
@@ -246,7 +237,6 @@ impl TableBuilder {
         //    reference into a value block. A value block belongs to only one section.
         let writer = if section == Section::Past { &mut self.past } else { &mut self.present };
         let mut entry = value;
-        self.last_value_block = None;
         if let Some(Dense { values, sequences, stored, value_section }) = &mut self.dense {
             sequences.add(trailer >> 8, section, writer.finished().len() as u32);
             if is_separated {
@@ -258,7 +248,6 @@ impl TableBuilder {
                 stored.clear();
                 stored.extend_from_slice(&value[..header]);
                 reference.encode(stored);
-                self.last_value_block = Some(reference.block);
                 entry = stored;
             }
         }
@@ -266,7 +255,11 @@ impl TableBuilder {
         // 4. Add the entry to the open data block.
         writer.add(user_key, trailer, entry, referred_len);
         self.last_trailer = trailer;
-        self.update_properties(user_key, trailer, kind, value);
+        self.properties.count(user_key, trailer, value.len());
+        if kind == ValueKind::Versioned {
+            assert!(KeyVersion::decode(trailer, value).is_some(), "a header that is not valid");
+            self.has_versioned = true;
+        }
         Ok(())
     }
 
@@ -286,52 +279,27 @@ impl TableBuilder {
 
         let key_len = user_key.len();
         let value_len = value.len() - header_len(trailer, value);
-        let error = if key_len > MAX_KEY_BYTES || value_len > MAX_VALUE_BYTES {
-            TableError::EntryTooLarge { path: path(), entry, key_len, value_len }
+        let reason = if key_len > MAX_KEY_BYTES || value_len > MAX_VALUE_BYTES {
+            format!(
+                "has a key of {key_len} and a value of {value_len} bytes, the limits are \
+                 {MAX_KEY_BYTES} and {MAX_VALUE_BYTES}"
+            )
         } else if let Some((_, kind)) = internal_key::unpack_trailer(trailer) {
             let last = (self.present.last_key(), self.last_trailer);
             if entry == 0 || internal_key::compare(last, (user_key, trailer)) == Ordering::Less {
                 return Ok(kind);
             }
-            TableError::OutOfOrder {
-                path: path(),
-                entry,
-                key: user_key.to_vec(),
-                trailer,
-                previous_key: self.present.last_key().to_vec(),
-                previous_trailer: self.last_trailer,
-            }
+            let (last_len, last_trailer) = (last.0.len(), last.1);
+            format!(
+                "is out of order: a key of {key_len} bytes @ {trailer:#x} after one of {last_len} \
+                 bytes @ {last_trailer:#x}"
+            )
         } else {
-            TableError::UnknownKind { path: path(), entry, trailer }
+            format!("has a trailer of unknown kind: {trailer:#x}")
         };
+
         self.poisoned = true;
-        Err(error)
-    }
-
-    /// Includes an entry in the table's counts and ranges.
-    fn update_properties(&mut self, user_key: &[u8], trailer: u64, kind: ValueKind, value: &[u8]) {
-        let properties = &mut self.properties;
-        if properties.entries == 0 {
-            properties.smallest_key = user_key.to_vec();
-            properties.smallest_trailer = trailer;
-        }
-
-        properties.entries += 1;
-        match kind {
-            ValueKind::Put => properties.puts += 1,
-            ValueKind::Versioned => {
-                assert!(KeyVersion::decode(trailer, value).is_some(), "a header that is not valid");
-                properties.puts += 1;
-                self.has_versioned = true;
-            }
-            ValueKind::Delete => properties.deletes += 1,
-        }
-        properties.raw_key_bytes += user_key.len() as u64;
-        properties.raw_value_bytes += value.len() as u64;
-
-        let seq = trailer >> 8;
-        properties.smallest_seq = properties.smallest_seq.min(seq);
-        properties.largest_seq = properties.largest_seq.max(seq);
+        Err(TableError::BadEntry { path: path(), entry, reason })
     }
 
     /// Ends the open data block unless the next entry fits, and writes a full chunk.
@@ -480,13 +448,14 @@ impl TableBuilder {
         // 5. Append the footer. A reader finds it at the end of the file, and locates the other
         //    parts through it.
         let compression_id = self.options.compression as u8;
-        let has_versioned = self.has_versioned;
-        let footer = Footer { index, filter, properties, filter_id, compression_id, has_versioned };
         let version = match dense {
-            Some(dense) => dense.format_version(),
-            None => footer.format_version(),
+            Some(_) if self.has_sections => format::FORMAT_VERSION_SECTIONS,
+            Some(_) => format::FORMAT_VERSION_DENSE,
+            None if self.has_versioned => format::FORMAT_VERSION_VERSIONED,
+            None => format::FORMAT_VERSION,
         };
-        self.out.extend_from_slice(&footer.encode_as(version, self.data_bytes()));
+        let footer = Footer { index, filter, properties, filter_id, compression_id, version };
+        self.out.extend_from_slice(&footer.encode(self.data_bytes()));
 
         // 6. Make the file durable. Only then may the caller drop its other copy of these entries.
         self.write_out()?;

@@ -255,7 +255,10 @@ impl BlockCache {
         if !is_wanted(&shard) {
             return;
         }
-        let in_main = fetch != Fetch::Scan && shard.was_here(hash);
+        let in_main = fetch != Fetch::Scan && shard.is_known(hash);
+        if in_main {
+            *shard.ghost(hash) = 0;
+        }
         shard.evict_for(weight);
         let is_scan = fetch == Fetch::Scan;
         shard.push(hash, Slot { number, offset, block, weight, uses: 0, in_main, is_scan });
@@ -346,7 +349,7 @@ struct Slot {
 }
 
 /// Part of the keys, with a lock of its own.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Shard {
     capacity: usize,
     /// Open addressing, linear probing: tag (high half of the hash) | slot + 1; 0 = empty. A power
@@ -373,23 +376,8 @@ struct Shard {
 
 impl Shard {
     fn new(capacity: u64, ghosts: usize) -> Self {
-        Self {
-            capacity: capacity as usize,
-            table: vec![(0, 0); 64],
-            slots: Vec::new(),
-            free: Vec::new(),
-            small: VecDeque::new(),
-            main: VecDeque::new(),
-            small_bytes: 0,
-            main_bytes: 0,
-            ghosts: vec![0; ghosts],
-            unused: 0,
-            kept_out: 0,
-            hits: 0,
-            misses: 0,
-            inserted: 0,
-            evicted: 0,
-        }
+        let (table, ghosts) = (vec![(0, 0); 64], vec![0; ghosts]);
+        Self { capacity: capacity as usize, table, ghosts, ..Self::default() }
     }
 
     const fn tag(hash: u64) -> u32 {
@@ -426,15 +414,6 @@ impl Shard {
     fn is_known(&mut self, hash: u64) -> bool {
         // The tag 0 marks an empty entry, so one tag in 2^32 is never recognized.
         *self.ghost(hash) == Self::tag(hash) && Self::tag(hash) != 0
-    }
-
-    /// Like [`Self::is_known`], but also removes the ghost.
-    fn was_here(&mut self, hash: u64) -> bool {
-        let known = self.is_known(hash);
-        if known {
-            *self.ghost(hash) = 0;
-        }
-        known
     }
 
     /// Whether to admit a block of `weight` from a point read. A rejected block becomes a ghost, so
@@ -497,10 +476,10 @@ impl Shard {
             if self.small_bytes * 10 > self.capacity || self.main.is_empty() {
                 let Some(id) = self.small.pop_front() else { return };
                 let slot = &mut self.slots[id as usize];
-                self.small_bytes -= slot.weight;
                 if slot.uses > 0 {
                     slot.uses = 0;
                     slot.in_main = true;
+                    self.small_bytes -= slot.weight;
                     self.main_bytes += slot.weight;
                     self.main.push_back(id);
                     self.unused = 0;
@@ -520,7 +499,6 @@ impl Shard {
                     slot.uses -= 1;
                     self.main.push_back(id);
                 } else {
-                    self.main_bytes -= slot.weight;
                     self.remove(id);
                     self.evicted += 1;
                 }
@@ -531,6 +509,8 @@ impl Shard {
     /// Frees a slot that is in no queue any more.
     fn remove(&mut self, id: u32) -> Option<Block> {
         let slot = &mut self.slots[id as usize];
+        let bytes = if slot.in_main { &mut self.main_bytes } else { &mut self.small_bytes };
+        *bytes -= slot.weight;
         let block = slot.block.take();
         let hash = hash(slot.number, slot.offset);
         self.free.push(id);
@@ -560,25 +540,11 @@ impl Shard {
     }
 
     fn forget(&mut self, number: u64) -> Vec<Block> {
-        let mut blocks = Vec::new();
-        for in_main in [false, true] {
-            let queue = if in_main { &mut self.main } else { &mut self.small };
-            let mut gone = Vec::new();
-            let slots = &self.slots;
-            queue.retain(|&id| {
-                let stays = slots[id as usize].number != number;
-                if !stays {
-                    gone.push(id);
-                }
-                stays
-            });
-            for id in gone {
-                let weight = self.slots[id as usize].weight;
-                *(if in_main { &mut self.main_bytes } else { &mut self.small_bytes }) -= weight;
-                blocks.extend(self.remove(id));
-            }
-        }
-        blocks
+        let is_gone = |id: &u32| self.slots[*id as usize].number == number;
+        let gone: Vec<_> = self.small.iter().chain(&self.main).copied().filter(is_gone).collect();
+        self.small.retain(|id| !is_gone(id));
+        self.main.retain(|id| !is_gone(id));
+        gone.into_iter().filter_map(|id| self.remove(id)).collect()
     }
 }
 

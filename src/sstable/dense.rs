@@ -1,9 +1,7 @@
 //! [`DenseProperties`]: the properties that only sstables of format versions 3 and 4 have.
 
 use super::error::Fault;
-use super::format::{
-    BlockType, FILE_HEADER_BYTES, FORMAT_VERSION_DENSE, FORMAT_VERSION_SECTIONS, Properties,
-};
+use super::format::{BlockType, FILE_HEADER_BYTES, FORMAT_VERSION_SECTIONS, Properties};
 use super::sequences::SequenceIndex;
 
 const PAST_BLOCKS: &str = "past_blocks";
@@ -27,10 +25,6 @@ pub struct DenseProperties {
 }
 
 impl DenseProperties {
-    pub(super) const fn format_version(&self) -> u8 {
-        if self.past_blocks.is_some() { FORMAT_VERSION_SECTIONS } else { FORMAT_VERSION_DENSE }
-    }
-
     /// Its names and values, for [`Properties::unknown`].
     pub(super) fn encode(&self) -> Vec<(String, Vec<u8>)> {
         let mut all = vec![

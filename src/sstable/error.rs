@@ -1,12 +1,11 @@
 //! What can go wrong with an sstable, classified by what the caller must do.
 
-use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_env::IoError;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// One damaged place in a file: where, what was expected there, and what was found.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{what} at offset {offset}: expected {expected}, found {found}")]
 pub struct Fault {
     /// Offset in the file.
     pub offset: u64,
@@ -32,13 +31,6 @@ impl Fault {
     #[must_use]
     pub fn in_file(self, path: &Path) -> TableError {
         TableError::Corrupt { path: path.to_path_buf(), fault: Box::new(self) }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { offset, what, expected, found } = self;
-        write!(f, "{what} at offset {offset}: expected {expected}, found {found}")
     }
 }
 
@@ -91,50 +83,15 @@ pub enum TableError {
         /// Where and how.
         fault: Box<Fault>,
     },
-    /// The builder was given a key that does not sort after the one before it.
-    #[error(
-        "{}: entry {entry} is out of order: a key of {} bytes @ {trailer:#x} after one of {} bytes @ {previous_trailer:#x}",
-        path.display(), key.len(), previous_key.len()
-    )]
-    OutOfOrder {
+    /// The builder was given an entry that is too large, out of order, or of an unknown kind.
+    #[error("{}: entry {entry} {reason}", path.display())]
+    BadEntry {
         /// The file being built.
         path: PathBuf,
         /// Number of the refused entry, from 0.
         entry: u64,
-        /// Its user key.
-        key: Vec<u8>,
-        /// Its trailer.
-        trailer: u64,
-        /// The user key before it.
-        previous_key: Vec<u8>,
-        /// The trailer before it.
-        previous_trailer: u64,
-    },
-    /// The builder was given a trailer with an unknown kind.
-    #[error("{}: entry {entry} has a trailer of unknown kind: {trailer:#x}", path.display())]
-    UnknownKind {
-        /// The file being built.
-        path: PathBuf,
-        /// Number of the refused entry, from 0.
-        entry: u64,
-        /// Its trailer.
-        trailer: u64,
-    },
-    /// The builder was given a key or value over the limits.
-    #[error(
-        "{}: entry {entry} has a key of {key_len} and a value of {value_len} bytes, the limits are {MAX_KEY_BYTES} \
-         and {MAX_VALUE_BYTES}",
-        path.display()
-    )]
-    EntryTooLarge {
-        /// The file being built.
-        path: PathBuf,
-        /// Number of the refused entry, from 0.
-        entry: u64,
-        /// Bytes in the key.
-        key_len: usize,
-        /// Bytes in the value.
-        value_len: usize,
+        /// What is wrong with it.
+        reason: String,
     },
     /// A read that may not touch the disk ([`Fetch::MemoryOnly`](super::Fetch::MemoryOnly)) would
     /// have to: repeat it in a job. Not a failure.
@@ -155,12 +112,6 @@ pub enum TableError {
 }
 
 impl TableError {
-    /// The disk (or quota) is full: remove the unfinished file and try again later.
-    #[must_use]
-    pub fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Io(e) if e.is_disk_full())
-    }
-
     /// The file that it is about.
     #[must_use]
     pub fn path(&self) -> Option<&Path> {
@@ -169,9 +120,7 @@ impl TableError {
             Self::NotATable { path, .. }
             | Self::Unsupported { path, .. }
             | Self::Corrupt { path, .. }
-            | Self::OutOfOrder { path, .. }
-            | Self::UnknownKind { path, .. }
-            | Self::EntryTooLarge { path, .. }
+            | Self::BadEntry { path, .. }
             | Self::Empty { path }
             | Self::Poisoned { path } => Some(path),
             Self::NotInMemory => None,

@@ -51,8 +51,7 @@ pub(crate) const DEFAULT_BITS_PER_KEY: u32 = 10;
 /// caller updates its statistics only once per lookup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Probe {
-    hash: u64,
-    /// Two SipHash values of `hash`, from which a bloom filter derives all bit positions.
+    /// Two SipHash values of the [`key_hash`], from which a bloom filter derives all bit positions.
     sips: [u64; 2],
     /// The number of sstables that were skipped because their filter ruled out the key.
     pub filtered: u32,
@@ -75,13 +74,7 @@ impl Probe {
             let key = key.try_into().expect("half of 32 bytes");
             SipHasher13::new_with_key(key).hash(&hash.to_le_bytes())
         };
-        Self { hash, sips: [sip(seed0), sip(seed1)], filtered: 0, in_vain: 0 }
-    }
-
-    /// The [`key_hash`].
-    #[must_use]
-    pub const fn hash(&self) -> u64 {
-        self.hash
+        Self { sips: [sip(seed0), sip(seed1)], filtered: 0, in_vain: 0 }
     }
 }
 

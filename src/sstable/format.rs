@@ -5,7 +5,6 @@
 //! block that is intact but at the wrong place, and a footer of a file that lost or gained bytes.
 
 use super::error::Fault;
-#[cfg(doc)]
 use beachdb_base::internal_key::ValueKind;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_base::{checksum, varint};
@@ -112,6 +111,10 @@ pub enum BlockType {
     Index = 3,
     /// Names and values.
     Properties = 4,
+    /// Values to which entries refer.
+    Values = 5,
+    /// A part of the sequence index.
+    Sequences = 6,
 }
 
 impl BlockType {
@@ -123,6 +126,8 @@ impl BlockType {
             2 => Some(Self::Filter),
             3 => Some(Self::Index),
             4 => Some(Self::Properties),
+            5 => Some(Self::Values),
+            6 => Some(Self::Sequences),
             _ => None,
         }
     }
@@ -135,61 +140,13 @@ impl BlockType {
             Self::Filter => "filter block",
             Self::Index => "index block",
             Self::Properties => "properties block",
-        }
-    }
-}
-
-/// What a block of the data area holds. All three count as [`BlockType::Data`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-#[non_exhaustive]
-pub enum Contents {
-    /// Entries.
-    Entries = BlockType::Data as u8,
-    /// Values to which entries refer.
-    Values = 5,
-    /// A part of the sequence index.
-    Sequences = 6,
-}
-
-impl Contents {
-    /// The contents for the type byte of a block; `None` for a block outside the data area.
-    #[must_use]
-    pub const fn from_u8(byte: u8) -> Option<Self> {
-        match byte {
-            1 => Some(Self::Entries),
-            5 => Some(Self::Values),
-            6 => Some(Self::Sequences),
-            _ => None,
-        }
-    }
-
-    /// A name for error messages and dumps.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Entries => BlockType::Data.name(),
             Self::Values => "value block",
             Self::Sequences => "sequence block",
         }
     }
 }
 
-/// The type byte of a block, with its name.
-#[derive(Clone, Copy)]
-pub(super) struct TypeByte(u8, &'static str);
-
-impl From<BlockType> for TypeByte {
-    fn from(block_type: BlockType) -> Self {
-        Self(block_type as u8, block_type.name())
-    }
-}
-
-impl From<Contents> for TypeByte {
-    fn from(contents: Contents) -> Self {
-        Self(contents as u8, contents.name())
-    }
-}
+pub use BlockType as Contents;
 
 /// Where a block is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -286,13 +243,9 @@ pub fn decompress(stored: &[u8], offset: u64) -> Result<Vec<u8>, Fault> {
 /// # Panics
 /// When the payload is 4 GiB or larger.
 pub(crate) fn seal_block(block: &mut [u8], block_type: BlockType, compression: u8, offset: u64) {
-    seal(block, block_type.into(), compression, offset);
-}
-
-pub(super) fn seal(block: &mut [u8], TypeByte(byte, _): TypeByte, compression: u8, offset: u64) {
     let (header, payload) = block.split_at_mut(BLOCK_HEADER_BYTES);
     let len = u32::try_from(payload.len()).expect("a block is shorter than 4 GiB");
-    header[4] = byte;
+    header[4] = block_type as u8;
     header[5] = compression;
     BigEndian::write_u16(&mut header[6..8], 0);
     BigEndian::write_u32(&mut header[8..12], len);
@@ -330,11 +283,11 @@ impl BlockHeader {
 /// payload is stored: only data blocks may be compressed.
 pub(super) fn check(
     block: &[u8],
-    TypeByte(byte, what): TypeByte,
+    block_type: BlockType,
     handle: BlockHandle,
 ) -> Result<Compression, Fault> {
-    let may_compress =
-        matches!(Contents::from_u8(byte), Some(Contents::Entries | Contents::Values));
+    let (byte, what) = (block_type as u8, block_type.name());
+    let may_compress = matches!(block_type, BlockType::Data | BlockType::Values);
     let fault = |at: u64, expected: String, found: String| {
         Err(Fault::new(handle.offset + at, what, expected, found))
     };
@@ -383,9 +336,8 @@ pub struct Footer {
     pub filter_id: u8,
     /// Which compression data blocks may use.
     pub compression_id: u8,
-    /// Whether an entry has kind [`Versioned`](ValueKind::Versioned). Always set in a dense
-    /// sstable.
-    pub has_versioned: bool,
+    /// The format version.
+    pub version: u8,
 }
 
 /// Why a footer was not accepted.
@@ -398,26 +350,15 @@ pub enum FooterError {
 }
 
 impl Footer {
-    /// Its format version, unless the sstable is dense. See
-    /// [`Table::format_version`](crate::Table::format_version).
-    #[must_use]
-    pub const fn format_version(&self) -> u8 {
-        if self.has_versioned { FORMAT_VERSION_VERSIONED } else { FORMAT_VERSION }
-    }
-
     /// The bytes of this footer at `offset`.
     #[must_use]
     pub fn encode(&self, offset: u64) -> [u8; FOOTER_BYTES] {
-        self.encode_as(self.format_version(), offset)
-    }
-
-    pub(super) fn encode_as(&self, version: u8, offset: u64) -> [u8; FOOTER_BYTES] {
         let mut out = [0; FOOTER_BYTES];
         for (i, handle) in [self.index, self.filter, self.properties].into_iter().enumerate() {
             BigEndian::write_u64(&mut out[16 * i..], handle.offset);
             BigEndian::write_u64(&mut out[16 * i + 8..], handle.len);
         }
-        out[VERSION_AT] = version;
+        out[VERSION_AT] = self.version;
         out[49] = self.filter_id;
         out[50] = self.compression_id;
         out[56..].copy_from_slice(&MAGIC);
@@ -444,11 +385,10 @@ impl Footer {
         if stored != crc {
             return fault(52, format!("checksum {stored:08x}"), format!("{crc:08x} computed"));
         }
-        let has_versioned = match bytes[VERSION_AT] {
-            FORMAT_VERSION => false,
-            FORMAT_VERSION_VERSIONED | FORMAT_VERSION_DENSE | FORMAT_VERSION_SECTIONS => true,
-            other => return Err(FooterError::Version(other)),
-        };
+        let version = bytes[VERSION_AT];
+        if !(FORMAT_VERSION..=FORMAT_VERSION_SECTIONS).contains(&version) {
+            return Err(FooterError::Version(version));
+        }
         if bytes[51] != 0 {
             return fault(51, "reserved byte 00".into(), format!("{:02x}", bytes[51]));
         }
@@ -462,7 +402,7 @@ impl Footer {
             properties: handle(2),
             filter_id: bytes[49],
             compression_id: bytes[50],
-            has_versioned,
+            version,
         };
         footer.check_handles(offset).map_err(FooterError::Fault)?;
         Ok(footer)
@@ -501,13 +441,7 @@ impl Footer {
 }
 
 /// What the builder knows about an sstable, in its properties block.
-///
-/// ```text
-/// 0  4  number of properties
-/// 4  …  each: varint name length | name | varint value length | value; names strictly increasing
-/// ```
-///
-/// A number is 8 bytes. Names that this version does not know are kept in [`Properties::unknown`].
+/// Names that this version does not know are kept in [`Properties::unknown`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Properties {
     /// Entries: versions of keys, tombstones included.
@@ -547,6 +481,25 @@ pub struct Properties {
 }
 
 impl Properties {
+    /// Includes the next entry in the counts and ranges, except for `user_keys` and the last key.
+    pub(super) fn count(&mut self, user_key: &[u8], trailer: u64, value_len: usize) {
+        let seq = trailer >> 8;
+        if self.entries == 0 {
+            self.smallest_key = user_key.to_vec();
+            self.smallest_trailer = trailer;
+            self.smallest_seq = seq;
+        }
+        self.entries += 1;
+        if trailer as u8 == ValueKind::Delete as u8 {
+            self.deletes += 1
+        } else {
+            self.puts += 1
+        }
+        self.raw_key_bytes += user_key.len() as u64;
+        self.raw_value_bytes += value_len as u64;
+        self.smallest_seq = self.smallest_seq.min(seq);
+        self.largest_seq = self.largest_seq.max(seq);
+    }
     fn numbers(&mut self) -> [(&'static str, &mut u64); 14] {
         [
             ("block_bytes", &mut self.block_bytes),

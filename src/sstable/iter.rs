@@ -8,8 +8,10 @@ use super::error::TableError;
 use super::section::Section;
 use super::section_iter::SectionIter;
 use super::table::{BEFORE_ALL_VERSIONS, Table};
+use super::values::Reference;
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::Head;
+use beachdb_base::key_version::header_len;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -53,28 +55,27 @@ impl Table {
     /// Like [`Table::iter`], but `fetch` decides how the disk and the cache are used.
     #[must_use]
     pub fn iter_with(self: &Arc<Self>, fetch: Fetch) -> TableIter {
-        TableIter::new(Arc::clone(self), fetch)
+        let past_from = if self.index.blocks(Section::Past).is_empty() { NEVER } else { 0 };
+        let present = SectionIter::new(Arc::clone(self), Section::Present, fetch);
+        TableIter { present, past: None, place: Place::Present, past_from }
     }
 }
 
 impl TableIter {
-    pub(super) fn new(table: Arc<Table>, fetch: Fetch) -> Self {
-        let past_from = if table.index.blocks(Section::Past).is_empty() { NEVER } else { 0 };
-        let present = SectionIter::new(table, Section::Present, fetch);
-        Self { present, past: None, place: Place::Present, past_from }
-    }
-
     /// The same iterator, which reads a value block only for [`TableIter::load_value`].
     #[must_use]
-    pub fn lazy(self) -> Self {
-        Self { present: self.present.lazy(), past: self.past.map(|it| it.lazy().into()), ..self }
+    pub fn lazy(mut self) -> Self {
+        debug_assert!(self.past.is_none(), "the past copies this option at its first use");
+        self.present.is_lazy = true;
+        self
     }
 
     /// The same iterator, which adds no value block to the cache.
     #[must_use]
-    pub fn without_caching_values(self) -> Self {
-        let past = self.past.map(|it| it.without_caching_values().into());
-        Self { present: self.present.without_caching_values(), past, ..self }
+    pub fn without_caching_values(mut self) -> Self {
+        debug_assert!(self.past.is_none(), "the past copies this option at its first use");
+        self.present.value_fetch = Fetch::Once;
+        self
     }
 
     /// The same iterator, which may omit versions that are superseded at `seq`.
@@ -86,7 +87,7 @@ impl TableIter {
     /// The sstable.
     #[must_use]
     pub const fn table(&self) -> &Arc<Table> {
-        self.present.table()
+        &self.present.table
     }
 
     /// Moves to the first entry.
@@ -194,7 +195,7 @@ impl TableIter {
     #[must_use]
     #[inline]
     pub fn begins_block(&self) -> bool {
-        !self.is_in_past() && self.present.begins_block()
+        !self.is_in_past() && self.present.cursor().pos() == 0
     }
 
     /// From there, passes over the blocks whose keys are all below `end`, without reading them.
@@ -209,7 +210,7 @@ impl TableIter {
     #[must_use]
     #[inline]
     pub const fn valid(&self) -> bool {
-        self.at().valid()
+        self.at().valid
     }
 
     /// User key and trailer at the position.
@@ -226,21 +227,28 @@ impl TableIter {
     #[must_use]
     #[inline]
     pub fn head(&self) -> Head {
-        self.at().head()
+        self.at().cursor().head()
     }
 
     /// The header of a versioned put at the position. It needs no value block.
     #[must_use]
     #[inline]
     pub fn header(&self) -> &[u8] {
-        self.at().header()
+        let stored = self.at().cursor().value();
+        &stored[..header_len(self.key().1, stored)]
     }
 
     /// The length of [`TableIter::value`]. It needs no value block.
     #[must_use]
     #[inline]
     pub fn value_len(&self) -> usize {
-        self.at().value_len()
+        let at = self.at().cursor();
+        if at.is_reference()
+            && let Ok(reference) = Reference::of(at.block(), at.value_range(), at.key().1)
+        {
+            return reference.len as usize;
+        }
+        at.value().len()
     }
 
     /// The value at the position; empty for a tombstone.
@@ -296,7 +304,7 @@ impl TableIter {
 
     #[inline]
     fn wants_past(&self) -> bool {
-        self.present.valid() && self.present.key().1 >> 8 >= self.past_from
+        self.present.valid && self.present.key().1 >> 8 >= self.past_from
     }
 
     /// Steps from the newest version of a key to its next one at or after `trailer`, or else to
@@ -317,7 +325,7 @@ impl TableIter {
 
     /// Steps to the next key if the past has no further version of this one.
     fn leave_finished_key(&mut self) -> Result<(), TableError> {
-        let past = Some(self.at()).filter(|past| past.valid());
+        let past = Some(self.at()).filter(|past| past.valid);
         match past.map(|past| past.key().0.cmp(self.present.key().0)) {
             Some(Ordering::Equal) => Ok(()),
             Some(Ordering::Less) => Err(self.orphan()),
@@ -331,7 +339,7 @@ impl TableIter {
     /// The error for a key of the past that the present lacks.
     #[cold]
     fn orphan(&mut self) -> TableError {
-        self.at_mut().invalidate();
+        self.at_mut().valid = false;
         let fault = self.table().index.block().fault(0, "a newest version of each key", "none");
         fault.in_file(self.table().file().path())
     }
@@ -361,7 +369,7 @@ impl TableIter {
         self.place = Place::Present;
         let (present, past) = self.both();
         present.seek(past.key().0, BEFORE_ALL_VERSIONS)?;
-        if !present.valid() {
+        if !present.valid {
             return Err(self.orphan());
         }
         self.place = Place::Past;

@@ -45,6 +45,7 @@ pub(super) struct BlockSummary {
 }
 
 /// Builds the data blocks of one section.
+#[derive(Default)]
 pub(super) struct SectionWriter {
     block_bytes: usize,
     compression: Compression,
@@ -65,20 +66,8 @@ pub(super) struct SectionWriter {
 
 impl SectionWriter {
     pub fn new(block_bytes: usize, restart_interval: usize, compression: Compression) -> Self {
-        Self {
-            block_bytes,
-            compression,
-            run: Vec::new(),
-            waiting: Vec::new(),
-            finished: Vec::new(),
-            separator_bytes: 0,
-            open: BlockSummary::default(),
-            writer: BlockWriter::new(restart_interval),
-            scratch: Vec::new(),
-            last_key: Vec::new(),
-            last_trailer: 0,
-            last_is_huge: false,
-        }
+        let writer = BlockWriter::new(restart_interval);
+        Self { block_bytes, compression, writer, ..Self::default() }
     }
 
     pub const fn finished(&self) -> &[BlockSummary] {

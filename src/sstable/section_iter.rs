@@ -9,9 +9,6 @@ use super::read_ahead::ReadAhead;
 use super::section::Section;
 use super::table::Table;
 use super::table::value_reader::ValueReader;
-use super::values::Reference;
-use beachdb_base::internal_key::Head;
-use beachdb_base::key_version::header_len;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,7 +21,7 @@ const WALK_STEPS: u32 = 8;
 ///
 /// The iterator becomes invalid past either end and after an error. Seek again to use it.
 pub(super) struct SectionIter {
-    table: Arc<Table>,
+    pub table: Arc<Table>,
     section: Section,
     blocks: Range<usize>,
     fetch: Fetch,
@@ -32,14 +29,14 @@ pub(super) struct SectionIter {
     block: usize,
     /// Its buffers stay when there is no position.
     cursor: Option<Cursor>,
-    valid: bool,
+    pub valid: bool,
     /// Steps forwards since the last seek.
     steps: u32,
     ahead: Ahead,
     read_ahead: ReadAhead,
     /// Whether a value block is fetched only by [`SectionIter::load_value`].
-    is_lazy: bool,
-    value_fetch: Fetch,
+    pub is_lazy: bool,
+    pub value_fetch: Fetch,
     values: ValueReader,
     /// The range of the entry's value in the current value block, once a reference is loaded.
     loaded: Option<Range<usize>>,
@@ -55,8 +52,6 @@ enum Ahead {
 
 impl SectionIter {
     pub(super) fn new(table: Arc<Table>, section: Section, fetch: Fetch) -> Self {
-        let ahead = Ahead::Unknown;
-        let read_ahead = ReadAhead::default();
         Self {
             blocks: table.index.blocks(section),
             table,
@@ -66,8 +61,8 @@ impl SectionIter {
             cursor: None,
             valid: false,
             steps: 0,
-            ahead,
-            read_ahead,
+            ahead: Ahead::Unknown,
+            read_ahead: ReadAhead::default(),
             is_lazy: false,
             value_fetch: fetch,
             values: ValueReader::default(),
@@ -87,34 +82,13 @@ impl SectionIter {
         self.valid && self.key().0 == user_key
     }
 
-    #[inline]
-    pub fn begins_block(&self) -> bool {
-        self.at().pos() == 0
-    }
-
     pub fn skip_blocks(&mut self, end: Option<&[u8]>) -> Result<u64, TableError> {
-        debug_assert!(self.begins_block());
+        debug_assert_eq!(self.cursor().pos(), 0);
         let index = &self.table.index;
         let after = end.map_or(self.blocks.end, |end| index.before(self.section, end, u64::MAX));
         let Some(puts @ 1..) = index.puts(self.block..after.max(self.block)) else { return Ok(0) };
         self.first_of(after)?;
         Ok(puts)
-    }
-
-    pub const fn invalidate(&mut self) {
-        self.valid = false;
-    }
-
-    pub fn lazy(self) -> Self {
-        Self { is_lazy: true, ..self }
-    }
-
-    pub fn without_caching_values(self) -> Self {
-        Self { value_fetch: Fetch::Once, ..self }
-    }
-
-    pub const fn table(&self) -> &Arc<Table> {
-        &self.table
     }
 
     pub fn seek_to_first(&mut self) -> Result<(), TableError> {
@@ -242,23 +216,13 @@ impl SectionIter {
     }
 
     #[inline]
-    pub const fn valid(&self) -> bool {
-        self.valid
-    }
-
-    #[inline]
     pub fn key(&self) -> (&[u8], u64) {
-        self.at().key()
-    }
-
-    #[inline]
-    pub fn head(&self) -> Head {
-        self.at().head()
+        self.cursor().key()
     }
 
     #[inline]
     pub fn load_value(&mut self) -> Result<(), TableError> {
-        if self.at().is_reference() && self.loaded.is_none() { self.load() } else { Ok(()) }
+        if self.cursor().is_reference() && self.loaded.is_none() { self.load() } else { Ok(()) }
     }
 
     fn load(&mut self) -> Result<(), TableError> {
@@ -270,26 +234,15 @@ impl SectionIter {
     }
 
     #[inline]
-    pub fn header(&self) -> &[u8] {
-        let stored = self.at().value();
-        &stored[..header_len(self.key().1, stored)]
-    }
-
-    #[inline]
-    pub fn value_len(&self) -> usize {
-        self.reference().map_or(self.at().value().len(), |reference| reference.len as usize)
-    }
-
-    #[inline]
     pub fn value(&self) -> &[u8] {
-        match self.at() {
+        match self.cursor() {
             at if at.is_reference() => self.values.block().bytes(self.loaded()),
             at => at.value(),
         }
     }
 
     pub fn value_bytes(&self) -> Bytes {
-        match self.at() {
+        match self.cursor() {
             at if at.is_reference() => self.values.block().value(self.loaded()),
             at => at.value_bytes(),
         }
@@ -299,15 +252,8 @@ impl SectionIter {
         self.loaded.clone().expect("the value was loaded")
     }
 
-    /// The reference of the entry at the position, if it has a valid one.
     #[inline]
-    fn reference(&self) -> Option<Reference> {
-        let at = Some(self.at()).filter(|at| at.is_reference())?;
-        Reference::of(at.block(), at.value_range(), at.key().1).ok()
-    }
-
-    #[inline]
-    fn at(&self) -> &Cursor {
+    pub fn cursor(&self) -> &Cursor {
         assert!(self.valid, "the iterator is valid");
         self.cursor.as_ref().expect("a valid iterator has a cursor")
     }

@@ -1,7 +1,7 @@
 //! [`SequenceIter`]: reads the sequence index of an sstable.
 
 use super::error::{Fault, TableError};
-use super::format::{BLOCK_HEADER_BYTES, Contents};
+use super::format::{BLOCK_HEADER_BYTES, BlockType};
 use super::sequences::take;
 use super::table::{Table, read_stored};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ impl Pairs {
     pub fn read(table: &Table, i: usize) -> Result<Self, TableError> {
         let (seq, handle) = table.dense().expect("it has an index").sequences.blocks[i];
         let stored = read_stored(&**table.file(), handle)?;
-        let (payload, _) = table.unpack(Contents::Sequences, handle, stored, 0)?;
+        let (payload, _) = table.unpack(BlockType::Sequences, handle, stored, 0)?;
         Ok(Self { payload, at: 0, offset: handle.offset + BLOCK_HEADER_BYTES as u64, seq })
     }
 
@@ -47,7 +47,7 @@ impl Pairs {
     #[cold]
     pub fn fault(&self, table: &Table, expected: &str) -> TableError {
         let offset = self.offset + self.at as u64;
-        Fault::new(offset, Contents::Sequences.name(), expected, "other bytes")
+        Fault::new(offset, BlockType::Sequences.name(), expected, "other bytes")
             .in_file(table.file().path())
     }
 }

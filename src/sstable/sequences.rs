@@ -14,7 +14,7 @@
 //!   with this number. Older numbers are left out, because no watch can ask for them.
 //! - Pairs strictly ascend, also from block to block.
 
-use super::format::{self, BLOCK_HEADER_BYTES, BlockHandle, COMPRESSION_NONE, Contents};
+use super::format::{self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, COMPRESSION_NONE};
 use super::section::Section;
 use beachdb_base::varint;
 
@@ -137,8 +137,8 @@ impl SequenceWriter {
             }
             let handle =
                 BlockHandle { offset: base + start as u64, len: (out.len() - payload) as u64 };
-            let contents = Contents::Sequences.into();
-            format::seal(&mut out[start..], contents, COMPRESSION_NONE, handle.offset);
+            let block = &mut out[start..];
+            format::seal_block(block, BlockType::Sequences, COMPRESSION_NONE, handle.offset);
             index.blocks.push((first, handle));
         }
         index

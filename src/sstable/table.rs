@@ -12,9 +12,9 @@ use super::dense::DenseProperties;
 use super::error::{Fault, TableError};
 use super::filter::{BloomFilter, FILTER_BLOOM, FILTER_NONE, Probe};
 use super::format::{
-    BLOCK_HEADER_BYTES, BlockHandle, BlockType, Compression, Contents, FILE_HEADER_BYTES,
-    FOOTER_BYTES, FORMAT_VERSION, FORMAT_VERSION_DENSE, Footer, FooterError, MAGIC, MIN_FILE_BYTES,
-    Properties, TypeByte, VERSION_AT, file_header,
+    self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, Compression, FILE_HEADER_BYTES, FOOTER_BYTES,
+    FORMAT_VERSION, FORMAT_VERSION_DENSE, Footer, FooterError, MAGIC, MIN_FILE_BYTES, Properties,
+    VERSION_AT, file_header,
 };
 use super::index::Index;
 use super::key_block;
@@ -90,7 +90,7 @@ impl Table {
         cache: Option<Arc<BlockCache>>,
     ) -> Result<Self, TableError> {
         let bytes = file.len()?;
-        let (footer, version) = read_footer(&*file, bytes)?;
+        let footer @ Footer { version, .. } = read_footer(&*file, bytes)?;
         let fault = |fault: Fault| fault.in_file(file.path());
         let payload_at = |handle: BlockHandle| handle.offset + BLOCK_HEADER_BYTES as u64;
 
@@ -125,18 +125,9 @@ impl Table {
                 });
             }
         };
-        let mut table = Self {
-            file,
-            number,
-            bytes,
-            footer,
-            index,
-            filter,
-            properties,
-            dense,
-            cache,
-            _charge: None,
-        };
+        let _charge = None;
+        let mut table =
+            Self { file, number, bytes, footer, index, filter, properties, dense, cache, _charge };
         let memory = table.memory_bytes() as u64;
         table._charge = table.cache.as_ref().map(|cache| cache.charge(memory));
         Ok(table)
@@ -155,20 +146,13 @@ impl Table {
     /// Its format version.
     #[must_use]
     pub const fn format_version(&self) -> u8 {
-        match &self.dense {
-            Some(dense) => dense.format_version(),
-            None => self.footer.format_version(),
-        }
+        self.footer.version
     }
 
     /// Its value blocks and its sequence index; `None` before format version 3.
     #[must_use]
     pub const fn dense(&self) -> Option<&DenseProperties> {
         self.dense.as_ref()
-    }
-
-    pub(super) fn cache(&self) -> Option<&BlockCache> {
-        self.cache.as_deref()
     }
 
     /// How its data blocks are stored.
@@ -306,11 +290,18 @@ impl Table {
                 None => look(&self.read_data_block(handle, fetch, None)?),
             },
         };
-        let found = found.map_err(|fault| fault.in_file(self.file.path()))?;
-        let Some((seq, kind, mut stored, reference)) = found else { return Ok(None) };
+        let in_file = |fault: Fault| fault.in_file(self.file.path());
+        let Some((seq, kind, mut stored, reference)) = found.map_err(in_file)? else {
+            return Ok(None);
+        };
         if let Some(reference) = reference.filter(|_| wanted == Wanted::Value) {
-            let trailer = internal_key::pack_trailer(seq, kind);
-            stored = self.get_value(reference, trailer, &stored, fetch)?;
+            let fetch = if fetch == Fetch::Scan { Fetch::Once } else { fetch };
+            let mut reader = ValueReader::default();
+            let values = reader.fetch(self, reference, fetch)?;
+            reference
+                .check(values, internal_key::pack_trailer(seq, kind), &stored)
+                .map_err(in_file)?;
+            stored = values.value(reference.range());
         }
         Ok(Some((seq, kind, stored)))
     }
@@ -327,22 +318,6 @@ impl Table {
             return Err(block.fault(stored.start, "a value", found));
         }
         Reference::of(block, stored, trailer)
-    }
-
-    fn get_value(
-        &self,
-        reference: Reference,
-        trailer: u64,
-        header: &[u8],
-        fetch: Fetch,
-    ) -> Result<Bytes, TableError> {
-        let fetch = if fetch == Fetch::Scan { Fetch::Once } else { fetch };
-        let mut reader = ValueReader::default();
-        let values = reader.fetch(self, reference, fetch)?;
-        reference
-            .check(values, trailer, header)
-            .map_err(|fault| fault.in_file(self.file.path()))?;
-        Ok(values.value(reference.range()))
     }
 
     /// Reads data block `i` with its neighbors, while the cache has free space for the whole
@@ -547,7 +522,7 @@ impl Table {
             Some(ahead) => ahead.read(&*self.file, handle, self.footer.data_end())?,
             None => (read_stored(&*self.file, handle)?, 0),
         };
-        let (payload, part_of) = self.unpack(Contents::Entries, handle, read, part_of)?;
+        let (payload, part_of) = self.unpack(BlockType::Data, handle, read, part_of)?;
         let offset = handle.offset + BLOCK_HEADER_BYTES as u64;
         let block = Block::new(payload, offset, BlockType::Data).map_err(in_file)?.part_of(part_of);
         if let Some(cache) = &self.cache {
@@ -562,14 +537,16 @@ impl Table {
     /// memory. Returns its payload, and the memory that the payload keeps alive.
     pub(super) fn unpack(
         &self,
-        contents: Contents,
+        block_type: BlockType,
         handle: BlockHandle,
-        read: Bytes,
+        mut payload: Bytes,
         part_of: usize,
     ) -> Result<(Bytes, usize), TableError> {
-        let what = contents.name();
+        let what = block_type.name();
         let in_file = |fault: Fault| Fault { what, ..fault }.in_file(self.file.path());
-        let (payload, stored) = check(&*self.file, contents.into(), handle, read)?;
+        let stored = format::check(&payload, block_type, handle).map_err(in_file)?;
+        // Advance in place, because a slice would allocate a reference count.
+        payload.advance(BLOCK_HEADER_BYTES);
         if stored == Compression::None {
             let part_of = part_of.max(payload.len());
             return Ok((payload, part_of));
@@ -578,7 +555,7 @@ impl Table {
             let expected = "compression 0, as in the footer";
             return Err(in_file(Fault::new(handle.offset + 5, what, expected, stored.name())));
         }
-        let payload = super::format::decompress(&payload, handle.offset).map_err(in_file)?;
+        let payload = format::decompress(&payload, handle.offset).map_err(in_file)?;
         let part_of = payload.len();
         Ok((payload.into(), part_of))
     }
@@ -594,9 +571,8 @@ fn seek_trailer(seq: SequenceNumber) -> u64 {
     internal_key::seek_trailer(seq).min(BEFORE_ALL_VERSIONS)
 }
 
-/// Reads and checks the file header and the footer of a file of `bytes` bytes. Also returns the
-/// format version.
-pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<(Footer, u8), TableError> {
+/// Reads and checks the file header and the footer of a file of `bytes` bytes.
+fn read_footer(file: &dyn File, bytes: u64) -> Result<Footer, TableError> {
     let path = || file.path().to_path_buf();
     let mut header = [0; FILE_HEADER_BYTES];
     let got = file.read_at(0, &mut header)?;
@@ -651,18 +627,15 @@ pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<(Footer, u8), T
             supported: "0 (none) and 1 (lz4)",
         });
     }
-    Ok((footer, tail[VERSION_AT]))
+    Ok(footer)
 }
 
 /// Reads and checks one block that is never compressed, whose handle lies inside the file, and
 /// returns its payload.
-pub(super) fn read_block(
-    file: &dyn File,
-    block_type: BlockType,
-    handle: BlockHandle,
-) -> Result<Bytes, TableError> {
+fn read_block(file: &dyn File, of: BlockType, handle: BlockHandle) -> Result<Bytes, TableError> {
     let stored = read_stored(file, handle)?;
-    check(file, block_type.into(), handle, stored).map(|(payload, _)| payload)
+    format::check(&stored, of, handle).map_err(|fault| fault.in_file(file.path()))?;
+    Ok(stored.slice(BLOCK_HEADER_BYTES..))
 }
 
 /// Reads one block whose handle lies inside the file, with its header.
@@ -670,18 +643,4 @@ pub(super) fn read_stored(file: &dyn File, handle: BlockHandle) -> Result<Bytes,
     let mut block = vec![0; handle.len as usize + BLOCK_HEADER_BYTES];
     file.read_exact_at(handle.offset, &mut block)?;
     Ok(block.into())
-}
-
-/// Checks a block that was read, and returns its payload as it is stored.
-fn check(
-    file: &dyn File,
-    block_type: TypeByte,
-    handle: BlockHandle,
-    mut stored: Bytes,
-) -> Result<(Bytes, Compression), TableError> {
-    let compression = super::format::check(&stored, block_type, handle)
-        .map_err(|fault| fault.in_file(file.path()))?;
-    // Advance in place, because a slice would allocate a reference count.
-    stored.advance(BLOCK_HEADER_BYTES);
-    Ok((stored, compression))
 }

@@ -637,20 +637,22 @@ fn keys_are_found_also_behind_the_first_64_kib_of_a_block() {
 fn the_builder_refuses_what_must_not_be_in_a_table() {
     let put_at = |seq| pack_trailer(SequenceNumber(seq), ValueKind::Put);
     let builder = || TableBuilder::new(Arc::new(MemFile::default()), BuildOptions::default());
+    let is_bad_entry = |error: &TableError, why: &str| matches!(error, TableError::BadEntry { reason, .. } if reason.contains(why));
     assert!(matches!(builder().finish(), Err(TableError::Empty { .. })));
     for (key, seq) in [(&b"b"[..], 2), (b"b", 3), (b"a", 1), (b"", 9)] {
         let mut b = builder();
         b.add(b"b", put_at(2), b"").unwrap();
-        assert!(matches!(b.add(key, put_at(seq), b""), Err(TableError::OutOfOrder { .. })));
+        let error = b.add(key, put_at(seq), b"").unwrap_err();
+        assert!(is_bad_entry(&error, "is out of order"), "{error}");
         assert!(matches!(b.add(b"z", put_at(1), b""), Err(TableError::Poisoned { .. })));
         assert!(matches!(b.finish(), Err(TableError::Poisoned { .. })));
     }
-    assert!(matches!(builder().add(b"k", 0x5ff, b""), Err(TableError::UnknownKind { .. })));
+    assert!(is_bad_entry(&builder().add(b"k", 0x5ff, b"").unwrap_err(), "unknown kind"));
     let long = vec![0; MAX_VALUE_BYTES + 1];
     let error = builder().add(b"k", put_at(1), &long).unwrap_err();
-    assert!(matches!(error, TableError::EntryTooLarge { .. }), "{error}");
+    assert!(is_bad_entry(&error, "the limits are"), "{error}");
     let error = builder().add(&long[..MAX_KEY_BYTES + 1], put_at(1), b"").unwrap_err();
-    assert!(matches!(error, TableError::EntryTooLarge { .. }), "{error}");
+    assert!(is_bad_entry(&error, "the limits are"), "{error}");
 }
 
 #[test]
@@ -677,7 +679,7 @@ fn foreign_and_newer_files_are_named_as_such() {
 fn versioned_puts_are_told_in_the_footer_and_checked() {
     let trailer = |seq| std::cmp::Reverse(pack_trailer(SequenceNumber(seq), ValueKind::Versioned));
     let mut model = sample();
-    let version = open(build(&model, &BuildOptions::default())).unwrap().footer().format_version();
+    let version = open(build(&model, &BuildOptions::default())).unwrap().format_version();
     assert_eq!(version, 1);
     // Version 2, created 3 earlier, with the longest value.
     let value = [&b"\x02\x02\x03"[..], &vec![7; MAX_VALUE_BYTES]].concat();
@@ -686,7 +688,7 @@ fn versioned_puts_are_told_in_the_footer_and_checked() {
     // What a program that knows only version 1 finds there.
     assert_eq!(bytes[bytes.len() - FOOTER_BYTES + 48], 2);
     let table = open(bytes).unwrap();
-    assert_eq!(table.footer().format_version(), 2);
+    assert_eq!(table.format_version(), 2);
     table.verify().unwrap();
 
     let file = Arc::new(MemFile::default());

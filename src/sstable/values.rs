@@ -17,7 +17,7 @@
 
 use super::block::Block;
 use super::error::Fault;
-use super::format::{self, BLOCK_HEADER_BYTES, Compression, Contents, MAX_DATA_BYTES};
+use super::format::{self, BLOCK_HEADER_BYTES, BlockType, Compression, MAX_DATA_BYTES};
 use beachdb_base::internal_key::ValueKind;
 use beachdb_base::key_version::header_len;
 use beachdb_base::varint;
@@ -88,7 +88,7 @@ impl Reference {
     /// Checks that `values` has the value, and that the value begins with the entry's header.
     pub fn check(self, values: &Block, trailer: u64, header: &[u8]) -> Result<(), Fault> {
         let fault = |expected: String, found: String| {
-            Err(Fault::new(self.block, Contents::Values.name(), expected, found))
+            Err(Fault::new(self.block, BlockType::Values.name(), expected, found))
         };
         if self.range().end > values.payload_bytes() {
             let found = format!("{} bytes", values.payload_bytes());
@@ -144,7 +144,7 @@ impl ValueWriter {
     pub fn finish(&mut self, out: &mut Vec<u8>, base: u64) {
         let Some(start) = self.open.take() else { return };
         let stored = format::compress_block(out, start, self.compression, &mut self.scratch);
-        format::seal(&mut out[start..], Contents::Values.into(), stored, base + start as u64);
+        format::seal_block(&mut out[start..], BlockType::Values, stored, base + start as u64);
         self.blocks += 1;
         self.bytes += (out.len() - start) as u64;
     }

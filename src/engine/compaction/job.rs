@@ -301,11 +301,7 @@ impl Newer {
 /// disk.
 fn fault_of_output(error: EngineError) -> Fault {
     match error {
-        EngineError::Table(
-            TableError::OutOfOrder { .. }
-            | TableError::UnknownKind { .. }
-            | TableError::EntryTooLarge { .. },
-        ) => Fault::Input(error),
+        EngineError::Table(TableError::BadEntry { .. }) => Fault::Input(error),
         error => Fault::Output(error),
     }
 }

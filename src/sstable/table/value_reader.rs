@@ -5,7 +5,8 @@ use crate::block::Block;
 use crate::cache::Fetch;
 use crate::error::{Fault, TableError};
 use crate::format::{
-    self, BLOCK_HEADER_BYTES, BlockHandle, Compression, Contents, FILE_HEADER_BYTES, MAX_DATA_BYTES,
+    self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, Compression, FILE_HEADER_BYTES,
+    MAX_DATA_BYTES,
 };
 use crate::read_ahead::ReadAhead;
 use crate::values::Reference;
@@ -41,7 +42,7 @@ pub(crate) struct ValueReader {
     /// The offset of the last block, and its payload.
     last: Option<(u64, Block)>,
     /// The end of the last block that was read from the disk.
-    read_to: u64,
+    pub read_to: u64,
     /// The bytes that were read from the disk.
     walked: usize,
     /// See [`WALK_SCORE`].
@@ -64,11 +65,6 @@ impl ValueReader {
         }
     }
 
-    /// The end of the last block that was read from the disk.
-    pub const fn read_to(&self) -> u64 {
-        self.read_to
-    }
-
     /// The block of `reference`: the last one, a cached one, or one from the disk.
     ///
     /// A long scan adds nothing to the cache. Its values would displace all keys, and the system's
@@ -82,7 +78,7 @@ impl ValueReader {
         if self.last.as_ref().is_some_and(|(offset, _)| *offset == reference.block) {
             return Ok(self.block());
         }
-        let cache = table.cache();
+        let cache = table.cache.as_deref();
         let (number, offset) = (table.number(), reference.cache_offset());
         let block = match cache.and_then(|cache| cache.get(number, offset, fetch)) {
             Some(block) => block,
@@ -109,7 +105,7 @@ impl ValueReader {
         let available = end.saturating_sub(offset).checked_sub(BLOCK_HEADER_BYTES as u64);
         let Some(available) = available.filter(|_| offset >= FILE_HEADER_BYTES as u64) else {
             let expected = format!("a block between {FILE_HEADER_BYTES} and {end}");
-            let fault = Fault::new(offset, Contents::Values.name(), expected, "a reference to it");
+            let fault = Fault::new(offset, BlockType::Values.name(), expected, "a reference to it");
             return Err(fault.in_file(file.path()));
         };
         // Only the block's header has its length, so the first read may be too long or too short.
@@ -140,7 +136,7 @@ impl ValueReader {
         }
         stored.truncate(BLOCK_HEADER_BYTES + len as usize);
         let handle = BlockHandle { offset, len };
-        let (payload, part_of) = table.unpack(Contents::Values, handle, stored, part_of)?;
+        let (payload, part_of) = table.unpack(BlockType::Values, handle, stored, part_of)?;
         self.read_to = offset + BLOCK_HEADER_BYTES as u64 + len;
         self.walked += BLOCK_HEADER_BYTES + len as usize;
         Ok(Block::of_values(payload, offset + BLOCK_HEADER_BYTES as u64).part_of(part_of))

@@ -1,7 +1,7 @@
 //! Format version 3: value blocks and the sequence index.
 
 use super::*;
-use crate::format::{self, BLOCK_HEADER_BYTES, Contents};
+use crate::format::{self, BLOCK_HEADER_BYTES, BlockType};
 use std::collections::BTreeSet;
 
 /// 400 keys with three versions of 1,000 bytes each.
@@ -75,23 +75,23 @@ fn verify_compares_index_and_references_with_entries() {
     put(&mut model, b"a", 9, Some(b"in a value block"));
     let good = build_as(&model, &small_options(64, 4), Some(4));
     let table = open(good.clone()).unwrap();
-    let forged = |handle: format::BlockHandle, contents: Contents, at: usize| {
+    let forged = |handle: format::BlockHandle, contents: BlockType, at: usize| {
         let mut bytes = good.clone();
         let block = &mut bytes[handle.offset as usize..handle.end().unwrap() as usize];
         block[BLOCK_HEADER_BYTES + at] ^= 1;
-        format::seal(block, contents.into(), 0, handle.offset);
+        format::seal_block(block, contents, 0, handle.offset);
         open(bytes).unwrap().verify().unwrap_err().to_string()
     };
     let (_, pairs) = table.dense().unwrap().sequences.blocks()[0];
     for at in 0..pairs.len as usize {
-        assert!(forged(pairs, Contents::Sequences, at).contains("sequence"), "byte {at}");
+        assert!(forged(pairs, BlockType::Sequences, at).contains("sequence"), "byte {at}");
     }
     let data = table.index.handle(0);
     let mut first =
         crate::block::Cursor::new(table.fetch_data_block(data, Fetch::Once, None).unwrap());
     assert!(first.advance().unwrap() && first.is_reference());
     for at in first.value_range() {
-        let error = forged(data, Contents::Entries, at);
+        let error = forged(data, BlockType::Data, at);
         assert!(error.contains("value block"), "byte {at}: {error}");
     }
 }

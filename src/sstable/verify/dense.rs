@@ -2,7 +2,7 @@
 
 use crate::block::{Block, Cursor};
 use crate::error::{Fault, TableError};
-use crate::format::{BLOCK_HEADER_BYTES, BlockType, Contents};
+use crate::format::{BLOCK_HEADER_BYTES, BlockType};
 use crate::sequence_iter::Pairs;
 use crate::table::Table;
 use crate::table::value_reader::ValueReader;
@@ -13,11 +13,11 @@ use beachdb_base::key_version::header_len;
 /// What the data blocks that were checked so far say about the other blocks.
 #[derive(Default)]
 pub(super) struct DenseCheck {
-    reader: ValueReader,
+    pub reader: ValueReader,
     /// The last reference, and its block.
     last: Option<(Reference, Block)>,
     value_blocks: u64,
-    value_bytes: u64,
+    pub value_bytes: u64,
     /// The sum of the hashes of the pairs that the sequence index must have.
     pairs: u64,
 }
@@ -27,15 +27,6 @@ fn hash(seq: u64, block: usize) -> u64 {
 }
 
 impl DenseCheck {
-    pub const fn value_bytes(&self) -> u64 {
-        self.value_bytes
-    }
-
-    /// The next value block may be anywhere in the file.
-    pub fn rewind(&mut self) {
-        self.reader = ValueReader::default();
-    }
-
     /// Reads the values of data block `i`, whose entries are valid.
     pub fn check_block(&mut self, table: &Table, i: usize, block: Block) -> Result<(), TableError> {
         let Some(dense) = table.dense() else { return Ok(()) };
@@ -71,7 +62,7 @@ impl DenseCheck {
         let misplaced = || {
             let expected = "the value that follows the previous one";
             let found = format!("a reference to {:?}", next.range());
-            Fault::new(next.block, Contents::Values.name(), expected, found)
+            Fault::new(next.block, BlockType::Values.name(), expected, found)
                 .in_file(table.file().path())
         };
         let values = match self.last.take() {
@@ -79,12 +70,12 @@ impl DenseCheck {
                 (last.range().end == next.range().start).then_some(values).ok_or_else(misplaced)?
             }
             last => {
-                if !is_used_up(last) || next.start > 0 || next.block < self.reader.read_to() {
+                if !is_used_up(last) || next.start > 0 || next.block < self.reader.read_to {
                     return Err(misplaced());
                 }
                 let values = self.reader.read(table, next)?;
                 self.value_blocks += 1;
-                self.value_bytes += self.reader.read_to() - next.block;
+                self.value_bytes += self.reader.read_to - next.block;
                 values
             }
         };
