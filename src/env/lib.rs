@@ -278,6 +278,16 @@ pub trait File: Send + Sync + fmt::Debug {
     }
 }
 
+/// The directory that holds `path`; `.` for a bare name.
+#[must_use]
+pub fn parent_of(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        Some(_) => Path::new("."),
+        None => path,
+    }
+}
+
 /// Appends zeros until the file has `len` bytes.
 fn extend_with_zeros(file: &(impl File + ?Sized), len: u64) -> IoResult<()> {
     let end = file.len()?;

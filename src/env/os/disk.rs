@@ -24,10 +24,10 @@
 //! It does not retry a failed sync (pitfall 19), cache anything, or detect a quota before a write
 //! exceeds it.
 
-use super::file_system::{error, statvfs};
 use super::held_dir::OsHeldDir;
 use super::owner;
-use crate::{DirEntry, Disk, File, HeldDir, IoResult, LockGuard, OpenMode};
+use crate::{DirEntry, Disk, File, HeldDir, IoError, IoResult, LockGuard, OpenMode, parent_of};
+use nix::sys::statvfs::Statvfs;
 #[cfg(target_os = "linux")]
 use nix::{errno::Errno, fcntl};
 use std::collections::BTreeMap;
@@ -63,6 +63,11 @@ static HELD: Mutex<BTreeMap<PathBuf, u32>> = Mutex::new(BTreeMap::new());
 
 fn held() -> MutexGuard<'static, BTreeMap<PathBuf, u32>> {
     HELD.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The statistics of the file system that holds `path`.
+pub(super) fn statvfs(path: &Path) -> IoResult<Statvfs> {
+    nix::sys::statvfs::statvfs(path).map_err(|e| IoError::new("statvfs", path, None, e.into()))
 }
 
 /// The real file system.
@@ -126,15 +131,6 @@ const fn is_foreign(kind: io::ErrorKind) -> bool {
     matches!(kind, InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported)
 }
 
-/// The directory that holds `path`; `.` for a bare name.
-fn parent_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(p) if !p.as_os_str().is_empty() => p,
-        Some(_) => Path::new("."),
-        None => path,
-    }
-}
-
 /// Opens a file without waiting for the writer of a named pipe. The flag has no effect on the reads
 /// of a regular file.
 fn open_to_read(path: &Path) -> io::Result<fs::File> {
@@ -149,30 +145,26 @@ fn open_to_read(path: &Path) -> io::Result<fs::File> {
 impl Disk for OsDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>> {
         let mut options = OpenOptions::new();
-        options.read(true).mode(self.rights & FILE_RIGHTS);
-        match mode {
-            OpenMode::Read => {}
-            OpenMode::ReadWrite => drop(options.write(true)),
-            OpenMode::CreateNew => drop(options.write(true).create_new(true)),
-        }
+        options.read(true).write(true).mode(self.rights & FILE_RIGHTS);
+        options.create_new(mode == OpenMode::CreateNew);
         let open = || options.open(path);
         let opened =
             if mode == OpenMode::Read { open_to_read(path) } else { with_a_descriptor(open) };
-        let file = opened.map_err(|e| error("open", path, None, e))?;
+        let file = opened.map_err(|e| IoError::new("open", path, None, e))?;
         if mode == OpenMode::CreateNew {
             owner::give_away(parent_of(path), path);
         }
         // A directory opens for reading and then has a length; say what is wrong here and not at
         // the first read.
-        let found = file.metadata().map_err(|e| error("stat", path, None, e))?;
+        let found = file.metadata().map_err(|e| IoError::new("stat", path, None, e))?;
         if found.is_dir() {
-            return Err(error("open", path, None, io::ErrorKind::IsADirectory.into()));
+            return Err(IoError::new("open", path, None, io::ErrorKind::IsADirectory.into()));
         }
         // A pipe or a terminal has the length 0, and would be taken for an empty file.
         let once = io::ErrorKind::NotSeekable;
         if !found.is_file() && file.read_at(&mut [0], 0).is_err_and(|e| e.kind() == once) {
             let why = io::Error::new(once, "a pipe can be read only once: give a file");
-            return Err(error("open", path, None, why));
+            return Err(IoError::new("open", path, None, why));
         }
         Ok(Arc::new(OsFile { path: path.to_path_buf(), file }))
     }
@@ -193,26 +185,26 @@ impl Disk for OsDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> IoResult<()> {
-        fs::rename(from, to).map_err(|e| error("rename", from, None, e))
+        fs::rename(from, to).map_err(|e| IoError::new("rename", from, None, e))
     }
 
     fn remove(&self, path: &Path) -> IoResult<()> {
-        fs::remove_file(path).map_err(|e| error("unlink", path, None, e))
+        fs::remove_file(path).map_err(|e| IoError::new("unlink", path, None, e))
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> IoResult<()> {
         fs::hard_link(from, to).map_err(|e| {
             let path = if e.kind() == io::ErrorKind::AlreadyExists { to } else { from };
-            error("link", path, None, e)
+            IoError::new("link", path, None, e)
         })
     }
 
     fn remove_dir(&self, dir: &Path) -> IoResult<()> {
-        fs::remove_dir(dir).map_err(|e| error("rmdir", dir, None, e))
+        fs::remove_dir(dir).map_err(|e| IoError::new("rmdir", dir, None, e))
     }
 
     fn list(&self, dir: &Path) -> IoResult<Vec<DirEntry>> {
-        let fail = |e| error("readdir", dir, None, e);
+        let fail = |e| IoError::new("readdir", dir, None, e);
         let mut out = Vec::new();
         for entry in fs::read_dir(dir).map_err(fail)? {
             let entry = entry.map_err(fail)?;
@@ -220,7 +212,7 @@ impl Disk for OsDisk {
                 Ok(m) => m,
                 // Another process removed the file between readdir and stat.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
-                Err(e) => return Err(error("stat", &entry.path(), None, e)),
+                Err(e) => return Err(IoError::new("stat", &entry.path(), None, e)),
             };
             // Our own names are ASCII; a foreign one that is not UTF-8 is shown with replacement
             // characters.
@@ -249,15 +241,15 @@ impl Disk for OsDisk {
             Ok(()) => owner::give_away(parent, dir),
             // Another process has created it in the meantime.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.is_dir(dir)? => {}
-            Err(e) => return Err(error("mkdir", dir, None, e)),
+            Err(e) => return Err(IoError::new("mkdir", dir, None, e)),
         }
         self.sync_dir(parent)
     }
 
     fn sync_dir(&self, dir: &Path) -> IoResult<()> {
         let handle = with_a_descriptor(|| fs::File::open(dir));
-        let handle = handle.map_err(|e| error("open", dir, None, e))?;
-        handle.sync_all().map_err(|e| error("fsync", dir, None, e))
+        let handle = handle.map_err(|e| IoError::new("open", dir, None, e))?;
+        handle.sync_all().map_err(|e| IoError::new("fsync", dir, None, e))
     }
 
     fn lock(&self, path: &Path) -> IoResult<Box<dyn LockGuard>> {
@@ -269,7 +261,7 @@ impl Disk for OsDisk {
             .truncate(false)
             .mode(self.rights & FILE_RIGHTS)
             .open(path)
-            .map_err(|e| error("open", path, None, e))?;
+            .map_err(|e| IoError::new("open", path, None, e))?;
         if is_new {
             owner::give_away(parent_of(path), path);
         }
@@ -287,9 +279,9 @@ impl Disk for OsDisk {
             Err(TryLockError::WouldBlock) => {
                 let reason = "another process holds the lock";
                 let source = io::Error::new(io::ErrorKind::WouldBlock, reason);
-                Err(error("lock", path, None, source))
+                Err(IoError::new("lock", path, None, source))
             }
-            Err(TryLockError::Error(e)) => Err(error("lock", path, None, e)),
+            Err(TryLockError::Error(e)) => Err(IoError::new("lock", path, None, e)),
         }
     }
 
@@ -339,7 +331,7 @@ impl Disk for OsDisk {
     }
 
     fn exists(&self, path: &Path) -> IoResult<bool> {
-        path.try_exists().map_err(|e| error("stat", path, None, e))
+        path.try_exists().map_err(|e| IoError::new("stat", path, None, e))
     }
 
     fn real_path(&self, path: &Path) -> PathBuf {
@@ -353,9 +345,9 @@ impl OsDisk {
     fn is_dir(&self, dir: &Path) -> IoResult<bool> {
         match fs::metadata(dir) {
             Ok(m) if m.is_dir() => Ok(true),
-            Ok(_) => Err(error("mkdir", dir, None, io::ErrorKind::NotADirectory.into())),
+            Ok(_) => Err(IoError::new("mkdir", dir, None, io::ErrorKind::NotADirectory.into())),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(e) => Err(error("stat", dir, None, e)),
+            Err(e) => Err(IoError::new("stat", dir, None, e)),
         }
     }
 }
@@ -402,11 +394,11 @@ impl File for OsFile {
     }
 
     fn len(&self) -> IoResult<u64> {
-        Ok(self.file.metadata().map_err(|e| error("stat", &self.path, None, e))?.len())
+        Ok(self.file.metadata().map_err(|e| IoError::new("stat", &self.path, None, e))?.len())
     }
 
     fn is_removed(&self) -> IoResult<bool> {
-        Ok(links(&self.file).map_err(|e| error("stat", &self.path, None, e))? == 0)
+        Ok(links(&self.file).map_err(|e| IoError::new("stat", &self.path, None, e))? == 0)
     }
 
     #[cfg(target_os = "linux")]
@@ -437,7 +429,7 @@ impl File for OsFile {
                 Ok(0) => break,
                 Ok(n) => filled += n,
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                Err(e) => return Err(error("read", &self.path, Some(at), e)),
+                Err(e) => return Err(IoError::new("read", &self.path, Some(at), e)),
             }
         }
         Ok(filled)
@@ -446,7 +438,7 @@ impl File for OsFile {
     fn write_at(&self, offset: u64, data: &[u8]) -> IoResult<()> {
         self.file
             .write_all_at(data, offset)
-            .map_err(|e| error("write", &self.path, Some(offset), e))
+            .map_err(|e| IoError::new("write", &self.path, Some(offset), e))
     }
 
     #[cfg(target_os = "linux")]
@@ -475,7 +467,7 @@ impl File for OsFile {
             let failure = io::Error::last_os_error();
             let unsupported = [libc::ENOSYS, libc::EOPNOTSUPP, libc::EINVAL, libc::EPERM];
             if !unsupported.map(Some).contains(&failure.raw_os_error()) {
-                return Err(error("write", &self.path, None, failure));
+                return Err(IoError::new("write", &self.path, None, failure));
             }
         }
         self.write_back(offset, len);
@@ -491,7 +483,7 @@ impl File for OsFile {
     }
 
     fn allocated_bytes(&self) -> IoResult<u64> {
-        let found = self.file.metadata().map_err(|e| error("stat", &self.path, None, e))?;
+        let found = self.file.metadata().map_err(|e| IoError::new("stat", &self.path, None, e))?;
         // `st_blocks` has this unit on every file system.
         Ok(found.len().min(found.blocks().saturating_mul(512)))
     }
@@ -505,18 +497,20 @@ impl File for OsFile {
             Err(Errno::EOPNOTSUPP | Errno::ENOSYS | Errno::EPERM) => {
                 crate::extend_with_zeros(self, offset + len)
             }
-            result => result.map_err(|e| error("fallocate", &self.path, Some(offset), e.into())),
+            result => {
+                result.map_err(|e| IoError::new("fallocate", &self.path, Some(offset), e.into()))
+            }
         }
     }
 
     fn set_len(&self, len: u64) -> IoResult<()> {
-        self.file.set_len(len).map_err(|e| error("truncate", &self.path, Some(len), e))
+        self.file.set_len(len).map_err(|e| IoError::new("truncate", &self.path, Some(len), e))
     }
 
     fn sync_data(&self) -> IoResult<()> {
         // On macOS, `fsync` leaves the data in the drive's cache. The standard library therefore
         // uses `F_FULLFSYNC` there, in this call and in `sync_all`.
-        self.file.sync_data().map_err(|e| error("fdatasync", &self.path, None, e))
+        self.file.sync_data().map_err(|e| IoError::new("fdatasync", &self.path, None, e))
     }
 }
 

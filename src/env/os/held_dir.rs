@@ -4,9 +4,10 @@
 //! Each check reads the inode numbers of both the open directory and its path, because some file
 //! systems renumber inodes over time.
 
-use super::file_system::{error, is_read_only};
+use super::disk::statvfs;
 use super::platform;
-use crate::{DirFate, HeldDir, IoResult};
+use crate::{DirFate, HeldDir, IoError, IoResult};
+use nix::sys::statvfs::FsFlags;
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::fd::AsFd;
@@ -22,7 +23,7 @@ pub(super) struct OsHeldDir {
 
 impl OsHeldDir {
     pub fn open(path: &Path) -> IoResult<Self> {
-        let dir = File::open(path).map_err(|e| error("open", path, None, e))?;
+        let dir = File::open(path).map_err(|e| IoError::new("open", path, None, e))?;
         Ok(Self { path: path.to_path_buf(), dir })
     }
 }
@@ -61,7 +62,7 @@ fn is_absent(e: &io::Error) -> bool {
 
 impl HeldDir for OsHeldDir {
     fn fate(&self) -> IoResult<DirFate> {
-        let fail = |e| error("stat", &self.path, None, e);
+        let fail = |e| IoError::new("stat", &self.path, None, e);
         let held = match self.dir.metadata() {
             // The directory was removed on a network file server.
             Err(e) if e.kind() == io::ErrorKind::StaleNetworkFileHandle => {
@@ -71,7 +72,7 @@ impl HeldDir for OsHeldDir {
         };
         match fs::metadata(&self.path) {
             Ok(named) if is_same(&held, &named) => {
-                let read_only = is_read_only(&self.path)?;
+                let read_only = statvfs(&self.path)?.flags().contains(FsFlags::ST_RDONLY);
                 return Ok(if read_only { DirFate::ReadOnly } else { DirFate::InPlace });
             }
             Err(e) if !is_absent(&e) => return Err(fail(e)),

@@ -24,7 +24,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The number of a lane's threads.
 const fn threads_of(lane: Lane) -> usize {
@@ -267,31 +267,17 @@ impl Jobs for OsJobs {
     }
 
     fn wait(&self, timeout: Duration) -> bool {
-        // A timeout that overflows `Instant` means no deadline.
-        let deadline = Instant::now().checked_add(timeout);
-        let mut finished = lock(&self.shared.finished);
-        loop {
-            self.shared.unwind_after_failure();
-            if !finished.is_empty() {
-                return true;
-            }
-            if self.outstanding() == 0 {
-                return false;
-            }
-            let left =
-                deadline.map_or(Duration::MAX, |d| d.saturating_duration_since(Instant::now()));
-            if left.is_zero() {
-                return false;
-            }
-            self.shared.waiting.fetch_add(1, Ordering::Relaxed);
-            let (guard, _) = self
-                .shared
-                .finished_changed
-                .wait_timeout(finished, left.min(Duration::from_secs(3600)))
-                .unwrap_or_else(PoisonError::into_inner);
-            self.shared.waiting.fetch_sub(1, Ordering::Relaxed);
-            finished = guard;
-        }
+        let Shared { finished, finished_changed, waiting, failure, .. } = &*self.shared;
+        let is_pending = |finished: &mut Vec<Completion>| {
+            finished.is_empty() && self.outstanding() > 0 && failure.get().is_none()
+        };
+        let finished = lock(finished);
+        waiting.fetch_add(1, Ordering::Relaxed);
+        let waited = finished_changed.wait_timeout_while(finished, timeout, is_pending);
+        let (finished, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        waiting.fetch_sub(1, Ordering::Relaxed);
+        self.shared.unwind_after_failure();
+        !finished.is_empty()
     }
 
     fn start_timer(&self, pause: Duration, work: TimerWork) -> Option<Timer> {

@@ -14,7 +14,6 @@
 mod allocator;
 mod backlog;
 mod disk;
-mod file_system;
 mod guest_disk;
 mod held_dir;
 #[cfg(feature = "full")]
@@ -35,8 +34,7 @@ mod timer;
 mod turns;
 mod usage;
 
-pub use allocator::{CachingAllocator, release_large_blocks};
-pub use allocator::{keep_heap_small, trim_heap};
+pub use allocator::{CachingAllocator, keep_heap_small, release_large_blocks, trim_heap};
 pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
 pub use guest_disk::GuestDisk;
@@ -51,8 +49,7 @@ pub use private_log::PrivateLog;
 pub use random::OsRandom;
 #[cfg(target_os = "linux")]
 pub use turns::take_turns;
-pub use usage::{Usage, boot_id, usage, wall_clock};
-pub use usage::{UsedMemory, used_memory, virtual_bytes};
+pub use usage::{Usage, UsedMemory, boot_id, usage, used_memory, virtual_bytes, wall_clock};
 
 use super::{Clock, Env};
 use beachdb_base::Nanos;

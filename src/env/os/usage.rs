@@ -26,10 +26,10 @@ pub struct Usage {
 #[must_use]
 pub fn usage() -> Usage {
     Usage {
-        cpu: cpu(),
+        cpu: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().ok().map(Duration::from),
         resident_bytes: platform::memory_bytes().map(|[_, resident, _]| resident),
         open_files: std::fs::metadata("/proc/self/fd").ok().map(|dir| dir.len()).filter(|n| *n > 0),
-        max_open_files: max_open_files(),
+        max_open_files: getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft),
     }
 }
 
@@ -68,14 +68,6 @@ pub fn wall_clock() -> Duration {
 #[must_use]
 pub fn boot_id() -> Option<String> {
     platform::boot_id()
-}
-
-fn cpu() -> Option<Duration> {
-    ClockId::CLOCK_PROCESS_CPUTIME_ID.now().ok().map(Duration::from)
-}
-
-fn max_open_files() -> Option<u64> {
-    getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft)
 }
 
 #[cfg(test)]

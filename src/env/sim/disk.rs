@@ -84,19 +84,29 @@ struct Machine {
     records: bool,
 }
 
-/// One recorded operation. It is formatted only when the trace is requested.
+/// One recorded event. It is formatted only when the trace is requested.
 #[derive(Clone, Debug)]
-struct Record {
-    number: u64,
-    what: RecordKind,
-}
-
-#[derive(Clone, Debug)]
-enum RecordKind {
-    Done { op: OpKind, path: Arc<Path>, detail: Detail, error: Option<io::ErrorKind> },
-    Halt { op: OpKind, path: Arc<Path>, detail: Detail, extent: Option<Extent> },
+enum Record {
+    Done { number: u64, op: OpKind, path: Arc<Path>, detail: Detail, error: Option<io::ErrorKind> },
+    Halt { number: u64, op: OpKind, path: Arc<Path>, detail: Detail, extent: Option<Extent> },
     Crash(CrashKind),
     Restart,
+}
+
+impl fmt::Display for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done { number, op, path, detail, error } => {
+                write!(f, "{number} {op:?} {}{detail}", path.display())?;
+                error.map_or(Ok(()), |e| write!(f, " -> {e}"))
+            }
+            Self::Halt { number, op, path, detail, extent } => {
+                write!(f, "{number} {op:?} {}{detail} -> halt, done: {extent:?}", path.display())
+            }
+            Self::Crash(kind) => write!(f, "crash {kind:?}"),
+            Self::Restart => f.write_str("restart"),
+        }
+    }
 }
 
 /// Where in the file.
@@ -113,23 +123,6 @@ impl fmt::Display for Detail {
             Self::None => Ok(()),
             Self::Range { offset, len } => write!(f, " {offset}+{len}"),
             Self::Length(len) => write!(f, " {len}"),
-        }
-    }
-}
-
-impl fmt::Display for Record {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = self.number;
-        match &self.what {
-            RecordKind::Done { op, path, detail, error } => {
-                write!(f, "{number} {op:?} {}{detail}", path.display())?;
-                error.map_or(Ok(()), |e| write!(f, " -> {e}"))
-            }
-            RecordKind::Halt { op, path, detail, extent } => {
-                write!(f, "{number} {op:?} {}{detail} -> halt, done: {extent:?}", path.display())
-            }
-            RecordKind::Crash(kind) => write!(f, "crash {kind:?}"),
-            RecordKind::Restart => f.write_str("restart"),
         }
     }
 }
@@ -274,8 +267,7 @@ impl SimDisk {
         }
         machine.power = Power::On;
         machine.faults.crash_at = None;
-        let number = machine.changes;
-        machine.note(number, RecordKind::Restart);
+        machine.note(Record::Restart);
     }
 
     /// Damage on the medium: flips the bits of `mask` at `offset`.
@@ -313,12 +305,12 @@ impl SimDisk {
         let path = normal(path.as_ref());
         let mut machine = self.lock_machine();
         for dir in path.ancestors().skip(1) {
-            machine.names.create_durable_dir(dir);
+            machine.names.create_durable(dir, Node::Dir);
         }
         let inode = Inode { data: SimFileState::durable_with(content), ..Inode::default() };
         let id = machine.add_inode(inode);
         machine.unlink(&path);
-        machine.names.create_durable(&path, id);
+        machine.names.create_durable(&path, Node::File(id));
         machine.collect();
     }
 
@@ -338,14 +330,14 @@ impl SimDisk {
 }
 
 impl Machine {
-    fn note(&mut self, number: u64, what: RecordKind) {
+    fn note(&mut self, record: Record) {
         if !self.records {
             return;
         }
         if self.trace.len() == TRACE_LEN {
             self.trace.pop_front();
         }
-        self.trace.push_back(Record { number, what });
+        self.trace.push_back(record);
     }
 
     fn add_inode(&mut self, inode: Inode) -> u64 {
@@ -411,7 +403,7 @@ impl Machine {
         // Any name may be gone, and no handle is left.
         let reachable = self.names.reachable();
         self.files.retain(|id, _| reachable.contains(id));
-        self.note(self.changes, RecordKind::Crash(kind));
+        self.note(Record::Crash(kind));
     }
 
     /// Runs one operation through the planned faults.
@@ -446,7 +438,7 @@ impl Machine {
         };
         if op.is_change() {
             let error = outcome.as_ref().err().map(io::Error::kind);
-            self.note(number, RecordKind::Done { op, path: Arc::clone(path), detail, error });
+            self.note(Record::Done { number, op, path: Arc::clone(path), detail, error });
         }
         outcome
     }
@@ -470,7 +462,7 @@ impl Machine {
             drop(run(self, extent));
         }
         self.power = Power::Halted;
-        self.note(number, RecordKind::Halt { op, path: Arc::clone(path), detail, extent });
+        self.note(Record::Halt { number, op, path: Arc::clone(path), detail, extent });
         crashed()
     }
 
@@ -487,14 +479,9 @@ impl Machine {
     }
 
     fn create(&mut self, path: &Path) -> io::Result<u64> {
-        if !self.names.parent_is_dir(path) {
-            return Err(io::ErrorKind::NotFound.into());
-        }
-        if self.names.get(path).is_some() {
-            return Err(io::ErrorKind::AlreadyExists.into());
-        }
+        self.need_unused(path)?;
         let id = self.add_inode(Inode::default());
-        self.names.create(path, id);
+        self.names.change(None, Some((path, Node::File(id))));
         Ok(id)
     }
 
@@ -505,19 +492,26 @@ impl Machine {
         if to.starts_with(from) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        if !self.names.parent_is_dir(to) {
-            return Err(io::ErrorKind::NotFound.into());
-        }
+        self.names.need_parent(to)?;
         match self.names.get(to) {
             Some(Node::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
             Some(Node::Dir) => self.need_empty(to)?,
             None => {}
         }
-        self.names.rename_dir(from, to);
+        self.names.change(Some(from), Some((to, Node::Dir)));
         for held in self.held_dirs.iter_mut().flatten() {
             *held = under(held, from, to).unwrap_or_else(|| std::mem::take(held));
         }
         Ok(())
+    }
+
+    fn need_unused(&self, path: &Path) -> io::Result<()> {
+        self.names.need_parent(path)?;
+        if self.names.get(path).is_some() {
+            Err(io::ErrorKind::AlreadyExists.into())
+        } else {
+            Ok(())
+        }
     }
 
     fn need_empty(&self, dir: &Path) -> io::Result<()> {
@@ -548,10 +542,6 @@ fn crashed() -> io::Error {
     io::Error::other(SimulatedCrash)
 }
 
-fn io_error(op: OpKind, path: &Path, offset: Option<u64>, source: io::Error) -> IoError {
-    IoError { op: op.name(), path: path.to_path_buf(), offset, source }
-}
-
 impl SimDisk {
     /// One operation on a name.
     fn named<T>(
@@ -563,7 +553,7 @@ impl SimDisk {
         let name: Arc<Path> = normal(path).into();
         self.lock_machine()
             .operate(op, &name, Detail::None, |machine, _| run(machine, &name))
-            .map_err(|e| io_error(op, path, None, e))
+            .map_err(|e| IoError::new(op.name(), path, None, e))
     }
 }
 
@@ -597,9 +587,7 @@ impl Disk for SimDisk {
                 return machine.rename_dir(name, &target);
             }
             let id = machine.file_named(name)?;
-            if !machine.names.parent_is_dir(&target) {
-                return Err(io::ErrorKind::NotFound.into());
-            }
+            machine.names.need_parent(&target)?;
             if machine.names.get(&target) == Some(Node::Dir) {
                 return Err(io::ErrorKind::IsADirectory.into());
             }
@@ -608,7 +596,7 @@ impl Disk for SimDisk {
                 return Ok(());
             }
             machine.unlink(&target);
-            machine.names.rename(name, &target, id);
+            machine.names.change(Some(name), Some((&target, Node::File(id))));
             machine.collect();
             Ok(())
         })
@@ -618,7 +606,7 @@ impl Disk for SimDisk {
         self.named(OpKind::Remove, path, |machine, name| {
             machine.file_named(name)?;
             machine.unlink(name);
-            machine.names.remove(name);
+            machine.names.change(Some(name), None);
             machine.collect();
             Ok(())
         })
@@ -633,13 +621,8 @@ impl Disk for SimDisk {
                 Some(Node::Dir) => return Err(io::ErrorKind::PermissionDenied.into()),
                 None => return Err(io::ErrorKind::NotFound.into()),
             };
-            if !machine.names.parent_is_dir(&target) {
-                return Err(io::ErrorKind::NotFound.into());
-            }
-            if machine.names.get(&target).is_some() {
-                return Err(io::ErrorKind::AlreadyExists.into());
-            }
-            machine.names.create(&target, id);
+            machine.need_unused(&target)?;
+            machine.names.change(None, Some((&target, Node::File(id))));
             Ok(())
         });
         linked.map_err(|e| if exists(&e) { IoError { path: to.to_path_buf(), ..e } } else { e })
@@ -649,7 +632,7 @@ impl Disk for SimDisk {
         self.named(OpKind::RemoveDir, dir, |machine, name| {
             machine.need_dir(name)?;
             machine.need_empty(name)?;
-            machine.names.remove(name);
+            machine.names.change(Some(name), None);
             for held in &mut machine.held_dirs {
                 held.take_if(|held| held == name);
             }
@@ -685,7 +668,7 @@ impl Disk for SimDisk {
         if !exists {
             self.create_dir_all(parent)?;
             self.named(OpKind::CreateDir, dir, |machine, name| {
-                machine.names.create_dir(name);
+                machine.names.change(None, Some((name, Node::Dir)));
                 Ok(())
             })?;
         }
@@ -764,7 +747,7 @@ impl SimFile {
         } else {
             Err(crashed())
         };
-        outcome.map_err(|e| io_error(op, &self.path, offset, e))
+        outcome.map_err(|e| IoError::new(op.name(), &self.path, offset, e))
     }
 
     /// Like writing through a read-only descriptor: `EBADF`.

@@ -79,14 +79,8 @@ impl SimJobs {
         // Without the lock: the job may submit jobs.
         let output = job();
         let finished_at = self.clock.now();
-        self.lock().finished.push(Completion {
-            id,
-            lane,
-            output,
-            submitted_at,
-            started_at,
-            finished_at,
-        });
+        let completion = Completion { id, lane, output, submitted_at, started_at, finished_at };
+        self.lock().finished.push(completion);
         true
     }
 
@@ -118,13 +112,11 @@ impl SimJobs {
     /// The process died: drops what is queued and what is finished without running or delivering
     /// it.
     pub fn abandon(&self) {
-        let (queues, finished) = {
-            let mut state = self.lock();
-            let queues: Vec<_> = state.queues.iter_mut().map(std::mem::take).collect();
-            (queues, std::mem::take(&mut state.finished))
-        };
+        let mut state = self.lock();
+        let unfinished = (std::mem::take(&mut state.queues), std::mem::take(&mut state.finished));
+        drop(state);
         // Dropped without the lock: a job may own something whose drop submits.
-        drop((queues, finished));
+        drop(unfinished);
     }
 }
 

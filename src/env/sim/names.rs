@@ -15,6 +15,7 @@
 use super::SimRandom;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use std::io;
 use std::ops::Bound;
 use std::path::{Component, Path, PathBuf};
 
@@ -25,13 +26,11 @@ pub(super) enum Node {
     File(u64),
 }
 
+/// A change of names. A create has only a new name, a removal only an old one, and a rename both.
 #[derive(Clone, Debug)]
-enum DirOp {
-    Create { path: PathBuf, inode: u64 },
-    CreateDir { path: PathBuf },
-    Remove { path: PathBuf },
-    Rename { from: PathBuf, to: PathBuf, inode: u64 },
-    RenameDir { from: PathBuf, to: PathBuf },
+struct DirOp {
+    from: Option<PathBuf>,
+    to: Option<(PathBuf, Node)>,
 }
 
 /// Maps [`normal`] paths to nodes. Paths are compared as bytes, because comparing components would
@@ -80,91 +79,59 @@ fn parent(path: &Path) -> &Path {
 }
 
 impl DirOp {
+    fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.from.iter().chain(self.to.iter().map(|(path, _)| path))
+    }
+
     fn touches(&self, path: &Path) -> bool {
-        match self {
-            Self::Create { path: p, .. }
-            | Self::CreateDir { path: p }
-            | Self::Remove { path: p } => p == path,
-            Self::Rename { from, to, .. } | Self::RenameDir { from, to } => {
-                from == path || to == path
-            }
-        }
+        self.paths().any(|own| own == path)
+    }
+
+    /// The old and the new name, if the op renames a directory.
+    fn renamed_dir(&self) -> Option<(&Path, &Path)> {
+        let Self { from: Some(from), to: Some((to, Node::Dir)) } = self else { return None };
+        Some((from, to))
     }
 
     fn shares_a_name_with(&self, other: &Self) -> bool {
-        match self {
-            Self::Create { path, .. } | Self::CreateDir { path } | Self::Remove { path } => {
-                other.touches(path)
-            }
-            Self::Rename { from, to, .. } | Self::RenameDir { from, to } => {
-                other.touches(from) || other.touches(to)
-            }
-        }
-    }
-
-    fn is_in(&self, dir: &Path) -> bool {
-        match self {
-            Self::Create { path, .. } | Self::CreateDir { path } | Self::Remove { path } => {
-                parent(path) == dir
-            }
-            Self::Rename { from, to, .. } | Self::RenameDir { from, to } => {
-                parent(from) == dir || parent(to) == dir
-            }
-        }
+        self.paths().any(|path| other.touches(path))
     }
 
     /// Whether the parent directory of the op's new name exists.
     fn has_place(&self, tree: &Tree) -> bool {
-        match self {
-            Self::Create { path, .. }
-            | Self::CreateDir { path }
-            | Self::Rename { to: path, .. }
-            | Self::RenameDir { to: path, .. } => tree.get(parent(path)) == Some(Node::Dir),
-            Self::Remove { .. } => true,
-        }
+        self.to.as_ref().is_none_or(|(path, _)| tree.get(parent(path)) == Some(Node::Dir))
     }
 
     fn apply(&self, tree: &mut Tree) {
-        match self {
-            Self::Create { path, inode } => tree.insert(path.clone(), Node::File(*inode)),
-            Self::CreateDir { path } => tree.insert(path.clone(), Node::Dir),
-            Self::Remove { path } => drop(tree.remove(path)),
-            Self::Rename { from, to, inode } => {
-                tree.remove(from);
-                tree.insert(to.clone(), Node::File(*inode));
-            }
-            Self::RenameDir { from, to } => {
-                let names = tree.0.keys().map(PathBuf::from);
-                let moved: Vec<_> = names.filter(|path| path.starts_with(from)).collect();
-                for path in moved {
-                    if let (Some(node), Some(moved)) = (tree.remove(&path), under(&path, from, to))
-                    {
-                        tree.insert(moved, node);
-                    }
+        if let Some((from, to)) = self.renamed_dir() {
+            let names = tree.0.keys().map(PathBuf::from);
+            let moved: Vec<_> = names.filter(|path| path.starts_with(from)).collect();
+            for path in moved {
+                if let (Some(node), Some(moved)) = (tree.remove(&path), under(&path, from, to)) {
+                    tree.insert(moved, node);
                 }
             }
+            return;
+        }
+        if let Some(from) = &self.from {
+            tree.remove(from);
+        }
+        if let Some((to, node)) = &self.to {
+            tree.insert(to.clone(), *node);
         }
     }
 
     /// Makes this op durable. `earlier` holds the ops before it that are not durable.
     fn settle(&self, durable: &mut Tree, earlier: &mut [Self]) {
         self.apply(durable);
-        if let Self::RenameDir { from, to } = self {
-            earlier.iter_mut().for_each(|op| op.follow(from, to));
-        }
-    }
 
-    /// Updates the paths of this op after a later op has renamed the directory `from` to `to`.
-    fn follow(&mut self, from: &Path, to: &Path) {
-        let paths = match self {
-            Self::Create { path, .. } | Self::CreateDir { path } | Self::Remove { path } => {
-                [Some(path), None]
-            }
-            Self::Rename { from, to, .. } | Self::RenameDir { from, to } => [Some(from), Some(to)],
-        };
-        for path in paths.into_iter().flatten() {
-            if let Some(moved) = under(path, from, to) {
-                *path = moved;
+        // The earlier ops in a renamed directory now concern its new name.
+        let Some((from, to)) = self.renamed_dir() else { return };
+        for op in earlier {
+            for path in op.from.iter_mut().chain(op.to.iter_mut().map(|(path, _)| path)) {
+                if let Some(moved) = under(path, from, to) {
+                    *path = moved;
+                }
             }
         }
     }
@@ -191,8 +158,9 @@ impl Names {
         self.durable.get(path)
     }
 
-    pub(super) fn parent_is_dir(&self, path: &Path) -> bool {
-        self.get(parent(path)) == Some(Node::Dir)
+    pub(super) fn need_parent(&self, path: &Path) -> io::Result<()> {
+        let exists = self.get(parent(path)) == Some(Node::Dir);
+        if exists { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
     /// The names inside `dir`, sorted.
@@ -212,48 +180,19 @@ impl Names {
             .collect()
     }
 
-    fn push(&mut self, op: DirOp) {
+    /// Removes the name `from`, and creates the name `to`. A directory is renamed with its content.
+    pub(super) fn change(&mut self, from: Option<&Path>, to: Option<(&Path, Node)>) {
+        let to = to.map(|(path, node)| (path.to_path_buf(), node));
+        let op = DirOp { from: from.map(Path::to_path_buf), to };
         op.apply(&mut self.view);
         self.pending.push(op);
     }
 
-    pub(super) fn create(&mut self, path: &Path, inode: u64) {
-        self.push(DirOp::Create { path: path.to_path_buf(), inode });
-    }
-
-    pub(super) fn remove(&mut self, path: &Path) {
-        self.push(DirOp::Remove { path: path.to_path_buf() });
-    }
-
-    pub(super) fn rename(&mut self, from: &Path, to: &Path, inode: u64) {
-        // Renaming a file to itself does nothing.
-        if from != to {
-            self.push(DirOp::Rename { from: from.to_path_buf(), to: to.to_path_buf(), inode });
-        }
-    }
-
-    /// Renames a directory with all that is in it.
-    pub(super) fn rename_dir(&mut self, from: &Path, to: &Path) {
-        self.push(DirOp::RenameDir { from: from.to_path_buf(), to: to.to_path_buf() });
-    }
-
-    /// Makes `dir`.
-    pub(super) fn create_dir(&mut self, dir: &Path) {
-        self.push(DirOp::CreateDir { path: dir.to_path_buf() });
-    }
-
-    /// Makes `dir`, durable at once, for tests.
-    pub(super) fn create_durable_dir(&mut self, dir: &Path) {
-        self.pending.retain(|op| !op.touches(dir));
-        self.view.insert(dir.to_path_buf(), Node::Dir);
-        self.durable.insert(dir.to_path_buf(), Node::Dir);
-    }
-
-    /// A file that is durable at once, for tests.
-    pub(super) fn create_durable(&mut self, path: &Path, inode: u64) {
+    /// A name that is durable at once, for tests.
+    pub(super) fn create_durable(&mut self, path: &Path, node: Node) {
         self.pending.retain(|op| !op.touches(path));
-        self.view.insert(path.to_path_buf(), Node::File(inode));
-        self.durable.insert(path.to_path_buf(), Node::File(inode));
+        self.view.insert(path.to_path_buf(), node);
+        self.durable.insert(path.to_path_buf(), node);
     }
 
     /// Makes the pending ops of `dir` durable, and the earlier ones of other directories that they
@@ -263,8 +202,8 @@ impl Names {
         let mut name = dir.to_path_buf();
         let mut wanted = vec![false; self.pending.len()];
         for (n, op) in self.pending.iter().enumerate().rev() {
-            wanted[n] = op.is_in(&name);
-            if let DirOp::RenameDir { from, to } = op {
+            wanted[n] = op.paths().any(|path| parent(path) == name);
+            if let Some((from, to)) = op.renamed_dir() {
                 name = under(&name, to, from).unwrap_or(name);
             }
         }
@@ -326,9 +265,9 @@ impl Names {
 
     /// The files that have a name now, or may have one after a crash.
     pub(super) fn reachable(&self) -> BTreeSet<u64> {
-        let pending = self.pending.iter().filter_map(|op| match op {
-            DirOp::Create { inode, .. } | DirOp::Rename { inode, .. } => Some(*inode),
-            DirOp::CreateDir { .. } | DirOp::Remove { .. } | DirOp::RenameDir { .. } => None,
+        let pending = self.pending.iter().filter_map(|op| match op.to {
+            Some((_, Node::File(inode))) => Some(inode),
+            _ => None,
         });
         self.view.files().chain(self.durable.files()).chain(pending).collect()
     }
