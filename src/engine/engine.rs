@@ -231,14 +231,6 @@ impl Engine {
         self.cx.memtables.are_full() || pressure.is_full()
     }
 
-    /// Whether [`MAX_FROZEN_MEMTABLES`] memtables wait for their flush and the active one is full.
-    ///
-    /// [`MAX_FROZEN_MEMTABLES`]: beachdb_base::limits::MAX_FROZEN_MEMTABLES
-    #[must_use]
-    pub(crate) fn memtables_are_full(&self) -> bool {
-        self.cx.memtables.are_full()
-    }
-
     /// How much writers should be slowed down.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
@@ -818,16 +810,6 @@ impl Engine {
         let has_started = (self.needs_flush() || for_the_log) && self.start_flush();
         self.start_compaction();
         has_started
-    }
-
-    /// Starts a job of the census without the usual pause. No job may be running.
-    pub(crate) fn sample_now(&mut self) {
-        self.compaction.picker.census.sample_now(&self.cx);
-    }
-
-    /// Freezes the memtable if it hides much of the sampled data.
-    pub(crate) fn freeze_if_hiding(&mut self) {
-        self.compaction.picker.census.compare_all(&mut self.cx);
     }
 
     /// Retries what a full disk stopped, one second later, and removes unused files. Call it

@@ -43,7 +43,9 @@ pub struct Scrub {
     manifest_left: bool,
     sstables: VecDeque<PendingSstable>,
     current: Option<Current>,
-    log: Log,
+    /// The log, until its check begins.
+    log: Option<(LogKind, PathBuf)>,
+    log_check: Option<Box<LogCheck>>,
     report: ScrubReport,
 }
 
@@ -59,23 +61,7 @@ struct Current {
     sstable: Table,
     verification: Verification,
     /// Keeps its file.
-    hold: Option<Arc<Hold>>,
-}
-
-/// The result of one verification step on an sstable.
-enum StepResult {
-    Checked,
-    /// The sstable needs more steps.
-    Unfinished,
-    /// Compaction has replaced the sstable.
-    Replaced,
-}
-
-enum Log {
-    None,
-    /// Not begun.
-    At(LogKind, PathBuf),
-    Checking(Box<LogCheck>),
+    _hold: Option<Arc<Hold>>,
 }
 
 impl Scrub {
@@ -107,14 +93,14 @@ impl Scrub {
         let mut sstables: VecDeque<_> = sstables.collect();
         sstables.make_contiguous().sort_by_key(|sstable| sstable.meta.number);
         let total_bytes = sstables.iter().map(|sstable| sstable.meta.bytes).sum();
-        // On a full disk, an engine that never flushed may have no manifest.
         Self {
             disk,
             dir,
             manifest_left: true,
             sstables,
             current: None,
-            log: log.map_or(Log::None, |(kind, dir)| Log::At(kind, dir)),
+            log,
+            log_check: None,
             report: ScrubReport { total_bytes, ..ScrubReport::default() },
         }
     }
@@ -159,14 +145,8 @@ impl Scrub {
             return false;
         }
         if let Some(wanted) = self.sstables.pop_front() {
-            match self.check_sstable(&wanted, max_bytes) {
-                Ok(StepResult::Unfinished) => self.sstables.push_front(wanted),
-                Ok(StepResult::Checked) => self.report.tables += 1,
-                Ok(StepResult::Replaced) => {
-                    self.report.replaced += 1;
-                    self.report.total_bytes -= wanted.meta.bytes;
-                }
-                Err(error) => self.fault(&error),
+            if let Err(error) = self.check_sstable(wanted, max_bytes) {
+                self.fault(&error);
             }
             return false;
         }
@@ -183,7 +163,7 @@ impl Scrub {
 
     /// Reports an embedded database whose log is gone, even if the caller has named no log.
     fn check_log_marker(&mut self) {
-        if matches!(self.log, Log::At(LogKind::RaftLog, _)) {
+        if matches!(self.log, Some((LogKind::RaftLog, _))) {
             return;
         }
         let marker = LogMarker::read(&*self.disk, &self.dir).map_err(WalError::from);
@@ -209,35 +189,33 @@ impl Scrub {
         Ok(self.disk.open(&path, OpenMode::Read)?.len()?)
     }
 
-    fn check_sstable(
-        &mut self,
-        wanted: &PendingSstable,
-        max_bytes: u64,
-    ) -> Result<StepResult, EngineError> {
-        let current = match self.current.take() {
-            Some(current) => current,
-            None => match self.open(wanted)? {
-                Some(current) => current,
-                None => return Ok(StepResult::Replaced),
-            },
-        };
-        let Current { sstable, mut verification, hold } = current;
-        let before = verification.offset();
-        let done = verification.step(&sstable, max_bytes)?;
-        let after = if done { sstable.footer().data_end() } else { verification.offset() };
-        self.report.bytes += after.saturating_sub(before);
-        if done {
-            return Ok(StepResult::Checked);
+    /// Checks the next part of an sstable, and puts it back in front if it needs more steps.
+    fn check_sstable(&mut self, wanted: PendingSstable, max_bytes: u64) -> Result<(), EngineError> {
+        if self.current.is_none() {
+            self.current = self.open(&wanted)?;
         }
-        self.current = Some(Current { sstable, verification, hold });
-        Ok(StepResult::Unfinished)
+        let Some(mut current) = self.current.take() else {
+            self.report.replaced += 1;
+            self.report.total_bytes -= wanted.meta.bytes;
+            return Ok(());
+        };
+
+        let Current { sstable, verification, .. } = &mut current;
+        let before = verification.offset();
+        if verification.step(sstable, max_bytes)? {
+            self.report.bytes += sstable.footer().data_end().saturating_sub(before);
+            self.report.tables += 1;
+        } else {
+            self.report.bytes += verification.offset() - before;
+            self.current = Some(current);
+            self.sstables.push_front(wanted);
+        }
+        Ok(())
     }
 
     /// Opens an sstable for verification. Returns `None` if its file was or is being removed.
-    fn open(
-        &mut self,
-        PendingSstable { meta, hold }: &PendingSstable,
-    ) -> Result<Option<Current>, EngineError> {
+    fn open(&mut self, wanted: &PendingSstable) -> Result<Option<Current>, EngineError> {
+        let PendingSstable { meta, hold } = wanted;
         let path = self.dir.join(table_file_name(meta.number));
         let hold = match hold.as_ref().map(Weak::upgrade) {
             Some(None) => return Ok(None),
@@ -251,34 +229,23 @@ impl Scrub {
         let data_area = sstable.footer().data_end() - FILE_HEADER_BYTES as u64;
         self.report.bytes += meta.bytes.saturating_sub(data_area);
         let verification = Verification::new(&sstable);
-        Ok(Some(Current { sstable, verification, hold }))
+        Ok(Some(Current { sstable, verification, _hold: hold }))
     }
 
     fn check_log(&mut self, max_bytes: u64) -> bool {
-        match std::mem::replace(&mut self.log, Log::None) {
-            Log::None => true,
-            Log::At(kind, dir) => {
-                match LogCheck::new(Arc::clone(&self.disk), kind, dir, 0) {
-                    Ok(check) => self.log = Log::Checking(Box::new(check)),
-                    Err(error) => self.fault(&error),
-                }
-                false
+        if let Some((kind, dir)) = self.log.take() {
+            match LogCheck::new(Arc::clone(&self.disk), kind, dir, 0) {
+                Ok(check) => self.log_check = Some(Box::new(check)),
+                Err(error) => self.fault(&error),
             }
-            Log::Checking(mut check) => {
-                let segments = check.segments;
-                let bytes = check.bytes;
-                let result = check.step(max_bytes);
-                self.report.segments += check.segments - segments;
-                self.report.bytes += check.bytes - bytes;
-                match result {
-                    Ok(true) => return true,
-                    Ok(false) => {}
-                    Err(error) => self.fault(&error),
-                }
-                self.log = Log::Checking(check);
-                false
-            }
+            return false;
         }
+
+        let Some(check) = &mut self.log_check else { return true };
+        let is_done = check.step(max_bytes);
+        self.report.segments += std::mem::take(&mut check.segments);
+        self.report.bytes += std::mem::take(&mut check.bytes);
+        is_done.inspect_err(|error| self.fault(error)).unwrap_or(false)
     }
 }
 

@@ -5,7 +5,6 @@ use super::compaction::{Reason, RunningCompaction, Shape, StallReason};
 use super::context::Context;
 use crate::manifest::edit::{MAX_LEVELS, TableMeta};
 use beachdb_sstable::{CacheStats, TableCacheStats};
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of recent flushes and compactions that the statistics list.
@@ -14,38 +13,16 @@ const HISTORY: usize = 32;
 /// Counted since the start.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
-    flushes: u64,
-    flushed_bytes: u64,
+    /// The totals of flushes and compactions, and their history. The other fields are unused.
+    pub totals: EngineStats,
     flush_ns: u64,
     /// The build time of the flush that is installed next.
     last_flush_ns: u64,
     /// The bytes that were read, written, and moved for each level.
     levels: [LevelStats; MAX_LEVELS as usize],
-    compactions: u64,
-    moves: u64,
-    drops: u64,
-    pub versions_dropped: u64,
-    tombstones_dropped: u64,
-    history: VecDeque<Work>,
-    stalls: Stalls,
-}
-
-/// Nanoseconds for which writers were delayed, by [`StallReason`]. A writer adds its delay when it
-/// resumes.
-#[derive(Debug, Default)]
-struct Stalls([AtomicU64; 5]);
-
-impl Stalls {
-    fn stats(&self) -> StallStats {
-        let ms = |reason| self.0[reason as usize].load(Ordering::Relaxed) / 1_000_000;
-        StallStats {
-            memtables_ms: ms(StallReason::Memtables),
-            level0_ms: ms(StallReason::Level0),
-            debt_ms: ms(StallReason::Debt),
-            space_ms: ms(StallReason::Space),
-            followers_ms: ms(StallReason::Followers),
-        }
-    }
+    /// Nanoseconds for which writers were delayed, by [`StallReason`]. A writer adds its delay when
+    /// it resumes.
+    stalls: [AtomicU64; 5],
 }
 
 /// Milliseconds for which writes were delayed, by reason.
@@ -97,11 +74,11 @@ pub struct Work {
 
 impl Counters {
     pub fn last_compaction(&self) -> (u64, Option<&Work>) {
-        (self.compactions, self.history.back().filter(|work| work.reason.is_some()))
+        (self.totals.compactions, self.totals.history.last().filter(|work| work.reason.is_some()))
     }
 
     pub fn note_stall(&self, reason: StallReason, ns: u64) {
-        self.stalls.0[reason as usize].fetch_add(ns, Ordering::Relaxed);
+        self.stalls[reason as usize].fetch_add(ns, Ordering::Relaxed);
     }
 
     /// The job of a flush has ended after `ns` nanoseconds.
@@ -117,31 +94,31 @@ impl Counters {
         level.written_bytes += work.written_bytes;
         level.moved_bytes += work.moved_bytes;
         if work.moved {
-            self.moves += work.inputs;
+            self.totals.tables_moved += work.inputs;
         } else if work.dropped {
-            self.drops += work.inputs;
+            self.totals.tables_dropped += work.inputs;
         } else {
-            self.compactions += 1;
+            self.totals.compactions += 1;
         }
-        self.versions_dropped += work.versions_dropped;
-        self.tombstones_dropped += work.tombstones_dropped;
+        self.totals.versions_dropped += work.versions_dropped;
+        self.totals.tombstones_dropped += work.tombstones_dropped;
         self.remember(work);
     }
 
     /// The sstable of a flush was installed.
     pub fn note_flush(&mut self, sstable: &TableMeta) {
-        self.flushes += 1;
-        self.flushed_bytes += sstable.bytes;
+        self.totals.flushes += 1;
+        self.totals.flushed_bytes += sstable.bytes;
         self.levels[0].written_bytes += sstable.bytes;
         let ms = self.last_flush_ns / 1_000_000;
         self.remember(Work { outputs: 1, written_bytes: sstable.bytes, ms, ..Work::default() });
     }
 
     fn remember(&mut self, work: Work) {
-        if self.history.len() >= HISTORY {
-            self.history.pop_front();
+        if self.totals.history.len() >= HISTORY {
+            self.totals.history.remove(0);
         }
-        self.history.push_back(work);
+        self.totals.history.push(work);
     }
 }
 
@@ -307,6 +284,7 @@ impl EngineStats {
     pub(super) fn of(cx: &Context, shape: &Shape, lookups: LookupStats) -> Self {
         let Context { counters, versions, .. } = cx;
         let levels: Vec<_> = (0..MAX_LEVELS).map(|level| level_stats(cx, shape, level)).collect();
+        let ms = |reason| counters.stalls[reason as usize].load(Ordering::Relaxed) / 1_000_000;
         let mut stats = Self {
             flushed_index: versions.durable().applied.0.0,
             oldest_readable_seq: versions.durable().oldest_readable.0,
@@ -318,21 +296,19 @@ impl EngineStats {
             open_tables: cx.dir.cache.stats(),
             range_deletes: cx.range_deletes.all().len() as u64,
             flushed_range_deletes: versions.durable().all_range_deletes().count() as u64,
-            flushes: counters.flushes,
-            flushed_bytes: counters.flushed_bytes,
             flush_ms: counters.flush_ns / 1_000_000,
-            versions_dropped: counters.versions_dropped,
             levels,
-            compactions: counters.compactions,
-            tables_moved: counters.moves,
-            tables_dropped: counters.drops,
-            tombstones_dropped: counters.tombstones_dropped,
-            stalls: counters.stalls.stats(),
+            stalls: StallStats {
+                memtables_ms: ms(StallReason::Memtables),
+                level0_ms: ms(StallReason::Level0),
+                debt_ms: ms(StallReason::Debt),
+                space_ms: ms(StallReason::Space),
+                followers_ms: ms(StallReason::Followers),
+            },
             lookups,
             read_amp: (lookups.found + lookups.missing > 0).then(|| lookups.tables_read()),
-            history: counters.history.iter().copied().collect(),
             read_only: cx.read_only.clone(),
-            ..Self::default()
+            ..counters.totals.clone()
         };
         cx.memtables.report(&mut stats);
         cx.history.report(&mut stats);

@@ -124,15 +124,11 @@ impl Garbage {
 #[derive(Debug)]
 pub(crate) struct GarbageSink {
     garbage: Garbage,
-    horizon: SequenceNumber,
+    /// A compaction could remove the tombstones up to this sequence number.
+    pub horizon: SequenceNumber,
 }
 
 impl GarbageSink {
-    /// A compaction could remove the tombstones up to this sequence number.
-    pub const fn horizon(&self) -> SequenceNumber {
-        self.horizon
-    }
-
     /// Reports that a scan has skipped this many tombstones in `start..end`.
     pub fn report(&self, start: &[u8], end: Option<&[u8]>, tombstones: usize) {
         if tombstones < MIN_REPORTED {

@@ -88,7 +88,7 @@ pub(crate) struct CompactJob {
     pub pacer: Option<Pacer>,
 }
 
-/// Sstables that are on the disk and in no manifest yet.
+/// A compaction that has only to be installed: its sstables are in no manifest yet.
 #[derive(Debug)]
 pub(crate) struct Compacted {
     /// The inputs that it has used.
@@ -98,6 +98,9 @@ pub(crate) struct Compacted {
     pub hidden: u64,
     /// Tombstones left out because they hide nothing.
     pub spent: u64,
+    pub horizon: SequenceNumber,
+    /// Nanoseconds that the job took. Its owner measures them.
+    pub ns: u64,
 }
 
 /// Why a compaction produced no sstables.
@@ -143,7 +146,10 @@ impl CompactJob {
         // 3. End the last output, sync the directory once for all of them, and open them.
         let result = match merged {
             Ok((hidden, spent)) => match outputs.finish() {
-                Ok(sstables) => Ok(Compacted { pick: self.pick.clone(), sstables, hidden, spent }),
+                Ok(sstables) => {
+                    let (pick, horizon) = (self.pick.clone(), self.horizon);
+                    Ok(Compacted { pick, sstables, hidden, spent, horizon, ns: 0 })
+                }
                 Err(e) => Err(Fault::Output(e)),
             },
             Err(fault) => {

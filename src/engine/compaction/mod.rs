@@ -64,9 +64,8 @@ pub(crate) use reclaim::Measurement;
 use crate::context::Context;
 use crate::jobs::{Output, Written};
 use crate::manifest::edit::VersionEdit;
-use crate::manifest::version::LiveTable;
 use crate::{EngineError, EngineStats, RETRY_NS, Work};
-use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_base::Nanos;
 use beachdb_env::Lane;
 use picker::Picker;
 use reclaim::Task;
@@ -89,11 +88,11 @@ enum Stage {
     Idle,
     Running(Box<Running>),
     /// Its sstables are complete, and its edit waits for the manifest.
-    Built(Box<Ready>),
+    Built(Box<Compacted>),
     /// The manifest is being written.
-    Installing(Box<Ready>),
+    Installing(Box<Compacted>),
     /// The disk was full. At this time, the edit is retried, or else a new task is picked.
-    Waiting(Nanos, Option<Box<Ready>>),
+    Waiting(Nanos, Option<Box<Compacted>>),
     /// A sync or write failed, and the engine no longer compacts.
     Failed,
 }
@@ -101,7 +100,6 @@ enum Stage {
 /// A compaction or a measurement whose job runs.
 struct Running {
     pick: Pick,
-    horizon: SequenceNumber,
     /// The file numbers for its sstables.
     numbers: Range<u64>,
     progress: CancelOnDrop,
@@ -120,19 +118,7 @@ impl Drop for CancelOnDrop {
     }
 }
 
-/// A compaction that has only to be installed.
-struct Ready {
-    pick: Pick,
-    /// The sstables that replace the inputs.
-    sstables: Vec<Arc<LiveTable>>,
-    horizon: SequenceNumber,
-    hidden: u64,
-    spent: u64,
-    /// Nanoseconds that the job took.
-    ns: u64,
-}
-
-impl Ready {
+impl Compacted {
     /// Retires the outputs, which will not be installed. A moved sstable keeps its file.
     fn discard(self, cx: &mut Context) {
         if !self.pick.moves {
@@ -171,7 +157,7 @@ impl Compaction {
         // A task that takes no space need not wait for it.
         let waits = matches!(self.stage, Stage::Waiting(_, None));
         let is_free = waits || matches!(self.stage, Stage::Idle);
-        if self.picker.is_settled() || !is_free || !cx.versions.has_manifest() {
+        if self.picker.settled || !is_free || !cx.versions.has_manifest() {
             return false;
         }
 
@@ -209,7 +195,7 @@ impl Compaction {
             let sstables = if pick.moves { moved.collect() } else { Vec::new() };
             let entries = pick.upper.iter().map(|t| t.meta.entries);
             let hidden = if pick.drops { entries.sum() } else { 0 };
-            let ready = Ready { pick, sstables, horizon, hidden, spent: 0, ns: 0 };
+            let ready = Compacted { pick, sstables, horizon, hidden, spent: 0, ns: 0 };
             return Stage::Built(Box::new(ready));
         }
 
@@ -247,7 +233,7 @@ impl Compaction {
             }
         });
         let progress = CancelOnDrop(progress);
-        let running = Running { pick, horizon, numbers, progress, wanted: true, live_bytes };
+        let running = Running { pick, numbers, progress, wanted: true, live_bytes };
         Stage::Running(Box::new(running))
     }
 
@@ -282,10 +268,9 @@ impl Compaction {
         let running = self.end_job(cx);
         match result {
             Ok(done) if !running.wanted => cx.unused.retire(done.sstables),
-            Ok(Compacted { pick, sstables, hidden, spent }) => {
+            Ok(done) => {
                 self.picker.built();
-                let ready = Ready { pick, sstables, horizon: running.horizon, hidden, spent, ns };
-                self.stage = Stage::Built(Box::new(ready));
+                self.stage = Stage::Built(Box::new(Compacted { ns, ..done }));
             }
             Err(fault) => self.failed(cx, &running, fault, now)?,
         }
@@ -397,7 +382,7 @@ impl Compaction {
             Err(e) => return Err(e),
         }
 
-        let Ready { pick, sstables, hidden, spent, ns, .. } = *ready;
+        let Compacted { pick, sstables, hidden, spent, ns, .. } = *ready;
         let written = if pick.moves { 0 } else { sstables.iter().map(|t| t.meta.bytes).sum() };
         let work = Work {
             reason: Some(pick.reason),

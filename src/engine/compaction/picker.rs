@@ -42,7 +42,7 @@ pub(crate) struct Picker {
     /// The last pick was one for `manual`.
     manual_was_last: bool,
     /// There was nothing to pick, and nothing has changed since.
-    settled: bool,
+    pub(super) settled: bool,
     /// The retry delay, which grows while the disk stays full.
     backoff: Backoff,
     /// The most bytes that the next compaction may write, after the previous one found no space.
@@ -89,10 +89,6 @@ impl Picker {
         }
     }
 
-    pub const fn is_settled(&self) -> bool {
-        self.settled
-    }
-
     /// Whether a requested compaction is not done.
     pub const fn is_manual(&self) -> bool {
         self.manual.is_some()
@@ -119,7 +115,7 @@ impl Picker {
 
     /// The free space may have grown.
     pub const fn retry_with_new_space(&mut self) {
-        self.reclaim.reset_budget();
+        self.reclaim.budget = None;
         self.settled = false;
     }
 
@@ -164,7 +160,6 @@ impl Picker {
             range_deletes: cx.range_deletes.all(),
             avoided: &self.avoided,
             budget: self.budget,
-            tries: self.backoff.failures(),
             quiet: self.is_quiet(cx),
         }
     }
@@ -281,7 +276,7 @@ impl Picker {
         // Measurements need not end while writes continue, so the next pick finds a new budget.
         self.budget = None;
         if let Some(measurement) = measurement {
-            self.reclaim.measured(sstable, measurement);
+            self.reclaim.measurements.insert(sstable, measurement);
         }
     }
 
@@ -293,7 +288,7 @@ impl Picker {
 
     /// The edit of `pick` is durable.
     pub fn installed(&mut self, cx: &Context, pick: &Pick) {
-        self.reclaim.reset_budget();
+        self.reclaim.budget = None;
         self.version_changed(cx);
         if !pick.moves {
             self.avoided.retain(|number, _| pick.inputs().all(|t| t.meta.number != *number));
@@ -310,7 +305,7 @@ impl Picker {
             Fault::Output(_) => 0,
             Fault::Input(_) | Fault::Cancelled => return,
         };
-        self.reclaim.limit_budget(budget);
+        self.reclaim.budget = Some(budget);
     }
 
     /// Rewinds a manual compaction to the sstables of `pick`, which was not completed.

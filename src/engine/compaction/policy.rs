@@ -207,8 +207,6 @@ pub struct View<'a> {
     pub budget: Option<u64>,
     /// Whether the database has had no writes recently.
     pub quiet: bool,
-    /// The number of consecutive attempts that ran out of disk space.
-    pub tries: u32,
 }
 
 /// One level as the policy sees it.

@@ -59,28 +59,15 @@ pub(super) enum Task {
 #[derive(Debug, Default)]
 pub(super) struct Reclaim {
     /// By file number.
-    measurements: BTreeMap<u64, Measurement>,
+    pub measurements: BTreeMap<u64, Measurement>,
     /// The horizon at which the present round began.
     round: SequenceNumber,
-    /// The most that a rewrite may write, after one has found no space.
-    budget: Option<u64>,
+    /// The most that a rewrite may write, after one has found no space. It is reset when the free
+    /// space may have grown.
+    pub budget: Option<u64>,
 }
 
 impl Reclaim {
-    pub fn measured(&mut self, sstable: u64, measurement: Measurement) {
-        self.measurements.insert(sstable, measurement);
-    }
-
-    /// A rewrite has failed. The next ones write at most `bytes`.
-    pub const fn limit_budget(&mut self, bytes: u64) {
-        self.budget = Some(bytes);
-    }
-
-    /// The free space may have grown.
-    pub const fn reset_budget(&mut self) {
-        self.budget = None;
-    }
-
     /// The next task; `None` if no space can be freed at this horizon within the budget.
     pub fn next_task(&mut self, view: &View<'_>) -> Option<Task> {
         if let Some(task) = self.in_place(view) {

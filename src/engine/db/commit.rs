@@ -54,6 +54,7 @@ pub(super) const CLOSE_WAITS: usize = 600;
 const LOG_MEMTABLES: u64 = 4;
 
 /// The queue of writers.
+#[derive(Default)]
 pub(super) struct Commit {
     state: Mutex<State>,
     changed: Condvar,
@@ -139,13 +140,7 @@ impl Failure {
 impl Commit {
     /// `stopped`: the first fatal failure, if there was one already.
     pub(super) fn new(stopped: Option<String>) -> Self {
-        let state = State { stopped, ..State::default() };
-        Self {
-            state: Mutex::new(state),
-            changed: Condvar::new(),
-            owed_ns: AtomicU64::new(0),
-            space_wait_ns: AtomicU64::new(0),
-        }
+        Self { state: Mutex::new(State { stopped, ..State::default() }), ..Self::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -175,7 +170,7 @@ impl Commit {
 
 /// The log, and the batches that are being written to it.
 pub(super) struct Log {
-    writer: wal::Writer,
+    pub writer: wal::Writer,
     marker: LogMarker,
     next_index: LogIndex,
     /// Appended and not known to be written, oldest first.
@@ -202,14 +197,6 @@ impl Log {
         Self { writer, marker, next_index, in_log, known, unflushed_bytes }
     }
 
-    pub(super) fn live_bytes(&self) -> u64 {
-        self.writer.live_bytes()
-    }
-
-    pub(super) fn segments(&self) -> u64 {
-        self.writer.segments() as u64
-    }
-
     /// The file that is written to.
     fn newest_segment(&self) -> &Path {
         self.writer.segment_files().last().expect("a log has a segment").1
@@ -220,12 +207,8 @@ impl Log {
         self.next_index = index.next();
         self.unflushed_bytes += wal::record_bytes(waiting.batch.len()) as u64;
         let id = self.writer.append(RecordKind::Data, index.0, 0, &waiting.batch);
-        self.in_log.push_back(InLog {
-            id,
-            index,
-            batch: waiting.batch,
-            ticket: Some(waiting.ticket),
-        });
+        let Waiting { batch, ticket, .. } = waiting;
+        self.in_log.push_back(InLog { id, index, batch, ticket: Some(ticket) });
     }
 
     /// Writes everything that was appended. Returns the last written append, and the error that
@@ -653,12 +636,6 @@ impl Lead<'_> {
         self.submit_maintenance(job);
     }
 
-    fn start_compaction(&self) {
-        if !self.inner.closed.load(Ordering::Acquire) {
-            self.inner.engine_mut().start_compaction();
-        }
-    }
-
     fn submit_maintenance(&self, job: Option<wal::MaintenanceJob>) {
         if let Some(job) = job {
             let work = move || Box::new(job.run()) as JobOutput;
@@ -683,7 +660,9 @@ impl Lead<'_> {
             first_error = first_error.and(result);
         }
         self.use_freed_space(may_have_removed_files);
-        self.start_compaction();
+        if !self.inner.closed.load(Ordering::Acquire) {
+            self.inner.engine_mut().start_compaction();
+        }
         first_error
     }
 
@@ -707,26 +686,23 @@ impl Lead<'_> {
                     return Ok(());
                 };
                 let mut log = self.log();
-                match log.writer.maintenance_done(*done) {
-                    // A flush that finished during a log release could not start its own release.
-                    Ok(()) => {
-                        let through = self.inner.engine().releasable();
-                        let release = log.writer.release_below(through.next().0);
-                        // If the database is in use, the next segment is prepared now, so that no
-                        // write has to wait for it.
-                        let idle = self.inner.closed.load(Ordering::Acquire)
-                            || self.inner.engine().is_quiet();
-                        let next = if idle { None } else { log.writer.maintenance() };
-                        drop(log);
-                        self.submit_maintenance(release);
-                        self.submit_maintenance(next);
-                    }
-                    // A spare is missing, or a segment is released later. The log continues, unless
-                    // a sync failed.
-                    Err(e) => {
-                        log::warn!("log: segment maintenance failed error={:?}", e.to_string());
-                        log.writer.check()?;
-                    }
+
+                // After a failure, a spare is missing, or a segment is released later. The log
+                // continues, unless a sync failed.
+                if let Err(e) = log.writer.maintenance_done(*done) {
+                    log::warn!("log: segment maintenance failed error={:?}", e.to_string());
+                    return Ok(log.writer.check()?);
+                }
+                drop(log);
+
+                // A flush that finished during a log release could not start its own release.
+                self.release_log();
+
+                // If the database is in use, the next segment is prepared now, so that no write has
+                // to wait for it.
+                if !self.inner.closed.load(Ordering::Acquire) && !self.inner.engine().is_quiet() {
+                    let job = self.log().writer.maintenance();
+                    self.submit_maintenance(job);
                 }
             }
         }

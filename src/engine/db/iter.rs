@@ -212,11 +212,11 @@ impl DbCursor {
         }
         self.reached = StepEnd::End;
         self.snapshot.inner.check_open()?;
-        if self.walk.is_back() == back {
+        if self.walk.back == back {
             let reached = self.walk.step()?;
             return self.settle(reached);
         }
-        let mut here = self.walk.visible().key().to_vec();
+        let mut here = self.walk.visible.key().to_vec();
         if back {
             return self.seek_before(Some(&here));
         }
@@ -248,7 +248,7 @@ impl DbCursor {
 
     #[cold]
     fn pass_internal_rows(&mut self) -> Result<(), DbError> {
-        if self.walk.is_back() {
+        if self.walk.back {
             self.seek_before(Some(RESERVED_KEY_PREFIX))
         } else {
             self.seek(RESERVED_KEY_END)
@@ -266,26 +266,26 @@ impl DbCursor {
     #[must_use]
     #[inline]
     pub fn key(&self) -> &[u8] {
-        if self.valid() { self.walk.visible().key() } else { &[] }
+        if self.valid() { self.walk.visible.key() } else { &[] }
     }
 
     /// The value of the present entry; empty without a position.
     #[must_use]
     #[inline]
     pub fn value(&self) -> &[u8] {
-        if self.valid() { self.walk.visible().value() } else { &[] }
+        if self.valid() { self.walk.visible.value() } else { &[] }
     }
 
     /// The value of the present entry as owned bytes, like that of [`Db::get`](super::Db::get).
     #[must_use]
     pub fn value_bytes(&self) -> Bytes {
-        if self.valid() { self.walk.visible().value_bytes() } else { Bytes::new() }
+        if self.valid() { self.walk.visible.value_bytes() } else { Bytes::new() }
     }
 
     /// The sequence number that wrote the present entry; 0 without a position.
     #[must_use]
     pub fn entry_seq(&self) -> SequenceNumber {
-        if self.valid() { self.walk.visible().seq() } else { SequenceNumber::ZERO }
+        if self.valid() { self.walk.visible.seq() } else { SequenceNumber::ZERO }
     }
 }
 
@@ -420,9 +420,9 @@ impl DbIter {
     fn entry(&self) -> ScanEntry {
         let cursor = &self.cursor;
         let value = if self.keys_only { Bytes::new() } else { cursor.value_bytes() };
-        let KeyVersion { version, created, modified: seq, lease } = cursor.walk.visible().version();
+        let KeyVersion { version, created, modified: seq, lease } = cursor.walk.visible.version();
         let key = cursor.key().to_vec();
-        let is_of_txn = cursor.walk.visible().is_of_txn();
+        let is_of_txn = cursor.walk.visible.is_of_txn();
         ScanEntry { key, seq, value, version, created, lease, is_of_txn }
     }
 }

@@ -188,6 +188,22 @@ impl Default for DbOptions {
     }
 }
 
+impl DbOptions {
+    fn of_engine(&self, path: &Path) -> EngineOptions {
+        EngineOptions {
+            memtable_bytes: self.memtable_bytes,
+            block_bytes: self.block_bytes,
+            bits_per_key: self.bits_per_key,
+            compression: self.compression,
+            cache_bytes: self.cache_bytes,
+            cache_pages: Pages::Large,
+            max_open_tables: self.max_open_tables,
+            compaction: self.compaction,
+            ..EngineOptions::new(path.join(ENGINE_DIR))
+        }
+    }
+}
+
 /// Options of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteOptions {
@@ -323,20 +339,10 @@ impl Db {
         })?;
 
         let sizes = Sizes::fit(&options, &*env.disk, path);
-        let mut engine = Engine::open(
-            &env,
-            EngineOptions {
-                memtable_bytes: sizes.memtable as usize,
-                block_bytes: options.block_bytes,
-                bits_per_key: options.bits_per_key,
-                compression: options.compression,
-                cache_bytes: options.cache_bytes,
-                cache_pages: Pages::Large,
-                max_open_tables: options.max_open_tables,
-                compaction: CompactionOptions { table_bytes: sizes.table, ..options.compaction },
-                ..EngineOptions::new(path.join(ENGINE_DIR))
-            },
-        )?;
+        let mut engine_options = options.of_engine(path);
+        engine_options.memtable_bytes = sizes.memtable as usize;
+        engine_options.compaction.table_bytes = sizes.table;
+        let mut engine = Engine::open(&env, engine_options)?;
         let directory = Directory::hold(&*env.disk, path.join(ENGINE_DIR))?;
 
         if on_loss == OnLoss::Accept {
@@ -634,12 +640,9 @@ impl Db {
     #[must_use]
     pub fn stats(&self) -> DbStats {
         let lead = self.inner.lead();
-        let log = lead.log();
-        DbStats {
-            engine: self.inner.engine().stats(),
-            log_bytes: log.live_bytes(),
-            log_segments: log.segments(),
-        }
+        let log = &lead.log().writer;
+        let engine = self.inner.engine().stats();
+        DbStats { engine, log_bytes: log.live_bytes(), log_segments: log.segments() as u64 }
     }
 
     /// Closes the database: syncs the log, so that all writes are durable, and releases the lock.
@@ -749,7 +752,7 @@ impl Inner {
         let engine = self.engine();
         match engine.write_state() {
             WriteState::Ok => StallReason::Space,
-            WriteState::Stalled if engine.memtables_are_full() => StallReason::Memtables,
+            WriteState::Stalled if engine.cx.memtables.are_full() => StallReason::Memtables,
             WriteState::Stalled => engine.pressure().reason(),
         }
     }

@@ -24,7 +24,7 @@
 use super::log_marker::LogMarker;
 use super::replay::replay_one;
 use super::{DbError, DbOptions, ENGINE_DIR, LOG_DIR, refuse_node};
-use crate::{Engine, EngineError, EngineOptions, ScanEntry, ScanOptions};
+use crate::{Engine, EngineError, ScanEntry, ScanOptions};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{RESERVED_KEY_PREFIX, prefix_end};
 use beachdb_env::{Env, os};
@@ -305,14 +305,7 @@ fn names(env: &Env, path: &Path) -> Option<Vec<beachdb_env::DirEntry>> {
 }
 
 pub(super) fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine, DbError> {
-    let engine_options = EngineOptions {
-        memtable_bytes: options.memtable_bytes,
-        cache_bytes: options.cache_bytes,
-        cache_pages: beachdb_sstable::Pages::Large,
-        max_open_tables: options.max_open_tables,
-        ..EngineOptions::new(path.join(ENGINE_DIR))
-    };
-    let mut engine = Engine::open_read_only(env, engine_options)?;
+    let mut engine = Engine::open_read_only(env, options.of_engine(path))?;
     LogMarker::read(&*env.disk, &path.join(ENGINE_DIR))?.check(&*env.disk)?;
     let dir = path.join(LOG_DIR);
     if !env.disk.exists(&dir)? {

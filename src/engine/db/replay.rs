@@ -76,7 +76,7 @@ pub(super) fn wait_while_full(
     engine: &mut Engine,
     waits: &mut usize,
 ) -> Result<(), EngineError> {
-    while engine.memtables_are_full() && wait_for_flush(env, engine, waits)? {}
+    while engine.cx.memtables.are_full() && wait_for_flush(env, engine, waits)? {}
     Ok(())
 }
 

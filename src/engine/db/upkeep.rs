@@ -7,6 +7,7 @@
 
 use super::commit::{Lead, WAIT};
 use super::{DbError, Inner};
+use crate::Engine;
 use beachdb_base::Nanos;
 use beachdb_env::Timer;
 use std::sync::Arc;
@@ -43,11 +44,15 @@ pub(super) fn catch_up(inner: &Inner, lead: &Lead<'_>) -> Result<(), DbError> {
         }
         measured = sstables;
 
-        inner.engine_mut().sample_now();
+        let mut engine = inner.engine_mut();
+        let Engine { cx, compaction, .. } = &mut *engine;
+        compaction.picker.census.sample_now(cx);
+        drop(engine);
         if !finish_jobs(inner, lead, deadline)? {
             break;
         }
-        inner.engine_mut().freeze_if_hiding();
+        let Engine { cx, compaction, .. } = &mut *inner.engine_mut();
+        compaction.picker.census.compare_all(cx);
     }
     Ok(())
 }

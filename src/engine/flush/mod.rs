@@ -171,7 +171,7 @@ impl Flush {
         edit.oldest_readable = cx.versions.readable_after(*dropped, *horizon);
         edit.added.extend(sstable.iter().map(|t| t.meta.clone()));
 
-        cx.counters.versions_dropped += *dropped;
+        cx.counters.totals.versions_dropped += *dropped;
         cx.write_edit(edit).expect("the engine's own edits fit its state");
         self.0 = Stage::Installing(Install { sstable: sstable.take(), pops: true });
     }

@@ -135,9 +135,10 @@ pub struct VersionEdit {
 }
 
 /// Why bytes are not an edit: the offset in the record's payload and what was expected there.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EditFault {
     /// Damage, or a mistake of the writer.
+    #[error("byte {offset}: expected {expected}")]
     Bad {
         /// Offset in the payload.
         offset: usize,
@@ -145,6 +146,7 @@ pub enum EditFault {
         expected: &'static str,
     },
     /// A number that a newer version defines.
+    #[error("byte {offset}: unknown {what} {found}; upgrade this node to the sender's version")]
     Newer {
         /// Offset in the payload.
         offset: usize,
@@ -254,13 +256,13 @@ impl VersionEdit {
             tag::OLDEST_READABLE => self.oldest_readable = Some(field.seq()?),
             tag::NEXT_FILE => self.next_file = Some(field.u64("a file number")?),
             tag::INSTALLED => self.installed = Some(field.entry()?),
-            tag::ADD_TABLE => self.added.push(decode_sstable(field)?),
+            tag::ADD_TABLE => self.added.push(decode_sstable(field, true)?),
             tag::REMOVE_TABLE => {
                 let level = field.level()?;
                 self.removed.push((level, field.u64("a file number")?));
             }
             tag::ADD_CLEARED_TABLE => {
-                let sstable = decode_sstable(field)?;
+                let sstable = decode_sstable(field, true)?;
                 let offset = field.at;
                 let cleared_to = field.seq()?.0;
                 if cleared_to == 0 {
@@ -298,19 +300,8 @@ pub(crate) fn encode_sstable(sstable: &TableMeta) -> Vec<u8> {
     body
 }
 
-pub(crate) fn decode_sstable(field: &mut Input<'_>) -> Result<TableMeta, EditFault> {
-    decode_sstable_with(field, Input::key)
-}
-
-/// Decodes an sstable's description whose first and last keys are omitted, and so are empty.
-pub(crate) fn decode_keyless_sstable(field: &mut Input<'_>) -> Result<TableMeta, EditFault> {
-    decode_sstable_with(field, Input::no_key)
-}
-
-fn decode_sstable_with<'a>(
-    field: &mut Input<'a>,
-    key: fn(&mut Input<'a>) -> Result<Vec<u8>, EditFault>,
-) -> Result<TableMeta, EditFault> {
+/// Decodes the body of tag 10. Without `has_keys`, the first and the last key must be empty.
+pub(crate) fn decode_sstable(field: &mut Input, has_keys: bool) -> Result<TableMeta, EditFault> {
     let start = field.at;
     let sstable = TableMeta {
         level: field.level()?,
@@ -320,8 +311,8 @@ fn decode_sstable_with<'a>(
         deletes: field.u64("a number of tombstones")?,
         smallest_seq: field.seq()?.0,
         largest_seq: field.seq()?.0,
-        smallest_key: key(field)?,
-        largest_key: key(field)?,
+        smallest_key: field.key(has_keys)?,
+        largest_key: field.key(has_keys)?,
         cleared_to: 0,
     };
     let ordered = sstable.smallest_key <= sstable.largest_key
@@ -421,21 +412,14 @@ impl<'a> Input<'a> {
         self.at += n;
         self.take(usize::try_from(len).map_err(|_| bad)?, expected)
     }
-    fn key(&mut self) -> Result<Vec<u8>, EditFault> {
+    fn key(&mut self, is_stored: bool) -> Result<Vec<u8>, EditFault> {
         let offset = self.at;
         let key = self.bound()?;
-        if key.is_empty() {
-            return Err(EditFault::Bad { offset, expected: "a key within the limits" });
+        if key.is_empty() == is_stored {
+            let expected = if is_stored { "a key within the limits" } else { "a key of no bytes" };
+            return Err(EditFault::Bad { offset, expected });
         }
         Ok(key)
-    }
-    fn no_key(&mut self) -> Result<Vec<u8>, EditFault> {
-        let offset = self.at;
-        let expected = "a key of no bytes";
-        match self.u8(expected)? {
-            0 => Ok(Vec::new()),
-            _ => Err(EditFault::Bad { offset, expected }),
-        }
     }
     /// Reads a range bound, which is a key or is empty.
     fn bound(&mut self) -> Result<Vec<u8>, EditFault> {

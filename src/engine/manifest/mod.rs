@@ -269,13 +269,8 @@ pub fn replay(
     // Edits beyond the watermark may not be durable. If a power loss reverts them, the sstables
     // that they removed are live again.
     let durable_to = end.watermark.durable_to.offset();
-    let mut may_return = BTreeSet::new();
-    for (edit_offset, sstable) in removed {
-        if edit_offset >= durable_to {
-            may_return.insert(sstable);
-        }
-    }
-
+    removed.retain(|(edit_offset, _)| *edit_offset >= durable_to);
+    let may_return = removed.into_iter().map(|(_, sstable)| sstable).collect();
     Ok(Replay { state, edits, torn_tail, may_return })
 }
 
@@ -328,12 +323,8 @@ fn read_edit(
         return Err(EngineError::corrupt(path, payload_at, "a full edit first", "a partial one"));
     }
     state.apply(&edit).map_err(|why| {
-        EngineError::corrupt(
-            path,
-            payload_at,
-            "an edit that is consistent with the earlier edits",
-            why,
-        )
+        let expected = "an edit that is consistent with the earlier edits";
+        EngineError::corrupt(path, payload_at, expected, why)
     })?;
     state.check_limits().map_err(|found| {
         EngineError::corrupt(path, payload_at, "numbers within their limits", found)
@@ -388,26 +379,20 @@ impl Manifest {
         self.open.as_ref().map(|open| open.number)
     }
 
-    /// The bytes appended to the manifest in use since its creation.
-    fn grown_bytes(&self) -> u64 {
-        let Some(open) = &self.open else { return 0 };
-        open.writer.durable_bytes() - open.initial_bytes
-    }
-
     /// Makes `change` durable. Starts a new manifest if there is none yet, if this one has grown by
     /// `rotate_bytes`, or if the edit is larger than a record.
     ///
     /// After [`EngineError::is_disk_full`], nothing is lost and the same change may be installed
     /// again. Any other error is final.
     pub fn install(&mut self, change: &Change, rotate_bytes: u64) -> Result<(), EngineError> {
-        if self.open.is_none() {
+        let Some(open) = &self.open else {
             return self.rotate(change.rotate_number, &change.state);
-        }
+        };
 
         // A new manifest starts with the state after the edit, so a rotation replaces the append.
         let edit = change.edit.encode();
         let fits = edit.len() <= MAX_RECORD_BYTES;
-        if !fits || self.grown_bytes() >= rotate_bytes {
+        if !fits || open.writer.durable_bytes() - open.initial_bytes >= rotate_bytes {
             match self.rotate(change.rotate_number, &change.state) {
                 // The old manifest may still have space for one edit.
                 Err(e) if e.is_disk_full() && fits => {
@@ -503,9 +488,7 @@ impl Manifest {
         if self.disk.exists(&tmp(&current))? {
             self.disk.remove(&tmp(&current))?;
         }
-        let file = self.disk.open(&tmp(&current), OpenMode::CreateNew)?;
-        file.write_at(0, &encode_current(number))?;
-        file.sync_data()?;
+        write_new(&*self.disk, &tmp(&current), &encode_current(number))?;
 
         // The rename switches manifests atomically: a crash leaves either the old or the new one.
         self.disk.rename(&tmp(&current), &current)?;
@@ -523,6 +506,13 @@ pub(super) fn tmp(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TMP_SUFFIX);
     PathBuf::from(name)
+}
+
+/// Creates a small file and syncs it. Its name is not durable yet.
+pub(super) fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), IoError> {
+    let file = disk.open(path, OpenMode::CreateNew)?;
+    file.write_at(0, bytes)?;
+    file.sync_data()
 }
 
 /// Removes an obsolete file. If that fails, the next open removes it.

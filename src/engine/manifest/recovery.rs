@@ -98,12 +98,17 @@ impl DirContents {
         let dir = options.dir.as_path();
         let files = disk.list(dir)?;
         let current = manifest::read_current(disk, dir)?;
+        let is_sstable = |file: &&DirEntry| parse_table_file_name(&file.name).is_some();
         let (state, may_return) = match current {
             Some(number) => read_manifest(disk, dir, number)?,
-            None => (new_state(options, &files)?, BTreeSet::new()),
+            None if let Some(sstable) = files.iter().find(is_sstable) => {
+                let (path, example) = (dir.join(manifest::CURRENT), sstable.name.clone());
+                return Err(EngineError::CurrentMissing { path, example });
+            }
+            None => Default::default(),
         };
         let dir = TableDir::new(Arc::clone(&env.disk), options);
-        let version = Version::of_state(&dir.cache, &dir.path, &state, &files)?;
+        let version = Version::of_state(&dir, &state, &files)?;
         let manifest = Manifest::new(Arc::clone(&dir.disk), dir.path.clone());
         Ok(Self { files, current, state, may_return, dir, version, manifest })
     }
@@ -138,12 +143,8 @@ impl DirContents {
     }
 
     fn into_context(self, env: &Env, options: EngineOptions) -> Context {
-        Context::new(
-            env,
-            options,
-            self.dir,
-            VersionSet::new(self.state, self.version, self.manifest),
-        )
+        let versions = VersionSet::new(self.state, self.version, self.manifest);
+        Context::new(env, options, self.dir, versions)
     }
 }
 
@@ -184,16 +185,6 @@ pub(crate) fn current_manifest(disk: &dyn Disk, dir: &Path) -> Result<u64, Engin
 pub(crate) fn is_engine_file(name: &str) -> bool {
     let name = name.strip_suffix(TMP_SUFFIX).unwrap_or(name);
     name == manifest::CURRENT || file_number(name).is_some()
-}
-
-fn new_state(options: &EngineOptions, files: &[DirEntry]) -> Result<State, EngineError> {
-    match files.iter().find(|f| parse_table_file_name(&f.name).is_some()) {
-        None => Ok(State::default()),
-        Some(sstable) => Err(EngineError::CurrentMissing {
-            path: options.dir.join(manifest::CURRENT),
-            example: sstable.name.clone(),
-        }),
-    }
 }
 
 /// File numbers start at 1, and a manifest's must fit 32 bits. No real directory reaches this

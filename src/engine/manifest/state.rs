@@ -81,16 +81,18 @@ impl State {
     /// Adds one edit. The error says what contradicts the state; the state is then half changed and
     /// useless.
     pub fn apply(&mut self, edit: &VersionEdit) -> Result<(), String> {
+        let not_back = |name: &str, old: u64, new: u64| {
+            if new < old {
+                return Err(format!("the {name} decreases from {old} to {new}"));
+            }
+            Ok(())
+        };
+
         if edit.full {
             *self = Self::default();
         }
         if let Some(applied) = edit.applied {
-            if applied.0 < self.applied.0 {
-                return Err(format!(
-                    "the applied index decreases from {} to {}",
-                    self.applied.0, applied.0
-                ));
-            }
+            not_back("applied index", self.applied.0.0, applied.0.0)?;
             self.applied = applied;
             self.installed = self.installed.filter(|installed| *installed == applied);
         }
@@ -103,13 +105,6 @@ impl State {
             }
             self.installed = Some(installed);
         }
-        let not_back = |name: &str, old: u64, new: u64| {
-            if new < old {
-                Err(format!("the {name} decreases from {old} to {new}"))
-            } else {
-                Ok(())
-            }
-        };
         if let Some(seq) = edit.last_seq {
             not_back("last sequence number", self.last_seq.0, seq.0)?;
             self.last_seq = seq;

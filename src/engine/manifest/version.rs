@@ -23,6 +23,7 @@ use crate::error::EngineError;
 use crate::manifest::edit::{MAX_LEVELS, TableMeta};
 use crate::manifest::state::State;
 use crate::manifest::table_file_name;
+use crate::space::table_dir::TableDir;
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::ValueKind;
 use beachdb_env::DirEntry;
@@ -103,10 +104,11 @@ impl LiveTable {
             .unwrap_or(Err(TableError::NotInMemory))
     }
 
-    /// Starts to read the block that may hold `key`, without waiting for the disk; does nothing if
-    /// the sstable is not open.
-    pub fn prefetch(&self, key: &[u8], seq: SequenceNumber) {
-        self.sstable.if_open(|sstable| sstable.prefetch(key, seq));
+    /// Whether the sstable may hold the key of `probe`, which must be in its key range. It uses
+    /// only memory, and returns `true` if the sstable is not open.
+    #[must_use]
+    pub(crate) fn may_hold(&self, probe: &mut Probe) -> bool {
+        self.if_open(|sstable| sstable.admits(probe)).unwrap_or(true)
     }
 
     /// What `look` finds in the sstable, if it is open. Never blocks.
@@ -131,13 +133,6 @@ impl LiveTable {
     #[must_use]
     pub fn is_last(sstable: &Arc<Self>) -> bool {
         Arc::strong_count(sstable) == 1 && Arc::strong_count(&sstable.hold) == 1
-    }
-
-    /// Whether the sstable may hold the key of `probe`, which must be in its key range. It uses
-    /// only memory, and returns `true` if the sstable is not open.
-    #[must_use]
-    pub(crate) fn may_hold(&self, probe: &mut Probe) -> bool {
-        self.sstable.if_open(|sstable| sstable.admits(probe)).unwrap_or(true)
     }
 
     /// A weak handle on the file. Upgrading it keeps the file, unless its removal has already
@@ -222,20 +217,19 @@ impl Version {
     /// Creates a version from sstables in any order. They must satisfy the invariants of [`State`].
     #[must_use]
     pub fn new(sstables: impl IntoIterator<Item = Arc<LiveTable>>) -> Self {
-        Self::default().with(&[], sstables.into_iter().collect())
+        Self::default().with(&[], &Vec::from_iter(sstables))
     }
 
     /// Creates the version of `state`. `files` lists `dir`, sorted by name. Each sstable must be
     /// listed with the length that the manifest records. No sstable is opened.
     pub(crate) fn of_state(
-        sstables: &Arc<TableCache>,
-        dir: &Path,
+        dir: &TableDir,
         state: &State,
         files: &[DirEntry],
     ) -> Result<Self, EngineError> {
         for meta in state.tables.values() {
             let name = table_file_name(meta.number);
-            let path = || dir.join(&name);
+            let path = || dir.file(meta.number);
             let found = files.binary_search_by(|file| file.name.as_str().cmp(&name));
             let Some(file) = found.ok().map(|at| &files[at]).filter(|file| !file.is_dir) else {
                 return Err(EngineError::MissingTable { path: path() });
@@ -243,30 +237,22 @@ impl Version {
             let wrong = |difference: Difference| difference.in_file(&path());
             Difference::unless_equal("its length", meta.bytes, file.len).map_err(wrong)?;
         }
-        let live = |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(sstables, dir, meta));
-        Ok(Self::new(state.tables.values().map(live)))
+        Ok(Self::new(state.tables.values().map(|meta| dir.sstable(meta))))
     }
 
     /// This version after an edit that removes these sstables (level, number) and adds those.
     /// Levels that it does not touch are shared.
     #[must_use]
-    pub fn with(&self, removed: &[(u8, u64)], added: Vec<Arc<LiveTable>>) -> Self {
-        let mut touched: [Option<Vec<Arc<LiveTable>>>; MAX_LEVELS as usize] = Default::default();
-        let of = |level: u8| usize::from(level);
-        for level in removed.iter().map(|r| r.0).chain(added.iter().map(|t| t.meta.level)) {
-            touched[of(level)].get_or_insert_with(|| self.levels[of(level)].to_vec());
-        }
-        for (level, sstables) in touched.iter_mut().enumerate() {
-            if let Some(sstables) = sstables {
-                sstables.retain(|t| !removed.contains(&(level as u8, t.meta.number)));
-            }
-        }
-        for sstable in added {
-            touched[of(sstable.meta.level)].as_mut().expect("made above").push(sstable);
-        }
+    pub fn with(&self, removed: &[(u8, u64)], added: &[Arc<LiveTable>]) -> Self {
         let mut levels = self.levels.clone();
-        for (level, sstables) in touched.into_iter().enumerate() {
-            let Some(mut sstables) = sstables else { continue };
+        for (level, shared) in (0..).zip(&mut levels) {
+            let mut sstables: Vec<_> =
+                added.iter().filter(|t| t.meta.level == level).cloned().collect();
+            if sstables.is_empty() && removed.iter().all(|(from, _)| *from != level) {
+                continue;
+            }
+            let kept = shared.iter().filter(|t| !removed.contains(&(level, t.meta.number)));
+            sstables.extend(kept.cloned());
             if level == 0 {
                 sstables.sort_by_key(|sstable| std::cmp::Reverse(sstable.meta.number));
             } else {
@@ -275,7 +261,7 @@ impl Version {
                     sstables.is_sorted_by(|a, b| a.meta.largest_key < b.meta.smallest_key)
                 );
             }
-            levels[level] = sstables.into();
+            *shared = sstables.into();
         }
         Self { levels }
     }
@@ -314,6 +300,29 @@ impl Version {
             sstables[from..].partition_point(|t| t.meta.smallest_key.as_slice() < end)
         });
         from..from + len
+    }
+
+    /// The sorted runs that a reader of `start..end` at `seq` merges, newest first: each sstable of
+    /// level 0, and a part of each deeper level.
+    pub(crate) fn runs(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        seq: SequenceNumber,
+    ) -> Vec<(Tables, Range<usize>)> {
+        let mut runs = Vec::new();
+        for sstable in self.level(0).iter() {
+            if sstable.meta.smallest_seq <= seq.0 && sstable.overlaps(start, end) {
+                runs.push((Tables::from([Arc::clone(sstable)]), 0..1));
+            }
+        }
+        for level in 1..MAX_LEVELS {
+            let range = self.overlapping(level, start, end);
+            if !range.is_empty() {
+                runs.push((Arc::clone(self.level(level)), range));
+            }
+        }
+        runs
     }
 
     /// How many sstables.

@@ -145,7 +145,7 @@ impl VersionSet {
         let Change { edit, state, .. } = self.pending.take().expect("an edit was written");
         self.durable = state;
         if !added.is_empty() || !edit.removed.is_empty() {
-            self.current = Arc::new(self.current.with(&edit.removed, added.to_vec()));
+            self.current = Arc::new(self.current.with(&edit.removed, added));
         }
         debug_assert!(self.durable.next_file <= self.next_file);
         Ok(())

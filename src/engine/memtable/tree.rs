@@ -117,10 +117,13 @@ struct Slabs<T> {
     len: u32,
 }
 
-impl<T> Slabs<T> {
-    const fn new() -> Self {
+impl<T> Default for Slabs<T> {
+    fn default() -> Self {
         Self { slabs: Vec::new(), len: 0 }
     }
+}
+
+impl<T> Slabs<T> {
     fn push(&mut self, node: T) -> u32 {
         let id = self.len;
         if (id as usize).is_multiple_of(SLAB) {
@@ -154,9 +157,11 @@ impl Cursor {
 }
 
 /// A B+ tree that orders the entries of an arena by internal key.
+#[derive(Default)]
 pub struct Tree {
     leaves: Slabs<Leaf>,
     inners: Slabs<Inner>,
+    /// The first insert sets it.
     root: u32,
     /// Inner levels above the leaves.
     height: usize,
@@ -168,25 +173,7 @@ pub struct Tree {
 /// The way down to a leaf: the inner nodes, each with the place of the child that was taken.
 type Path = [(u32, usize); MAX_HEIGHT];
 
-impl Default for Tree {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Tree {
-    /// An empty tree, which has allocated nothing.
-    pub const fn new() -> Self {
-        Self {
-            leaves: Slabs::new(),
-            inners: Slabs::new(),
-            root: NONE,
-            height: 0,
-            common: None,
-            entries: 0,
-        }
-    }
-
     /// Adds the entry at `loc`, whose key is (`key`, `trailer`) and is not in the tree.
     pub fn insert(&mut self, arena: &Arena, key: &[u8], trailer: u64, loc: Loc) {
         self.include(arena, key);
@@ -252,14 +239,8 @@ impl Tree {
 
     /// The first entry.
     pub fn first(&self) -> Cursor {
-        if self.entries == 0 {
-            return Cursor::END;
-        }
-        let mut node = self.root;
-        for _ in 0..self.height {
-            node = self.inners.get(node).child[0];
-        }
-        Cursor { leaf: node, at: 0 }
+        // A split keeps the lower entries in their leaf.
+        if self.entries == 0 { Cursor::END } else { Cursor { leaf: 0, at: 0 } }
     }
 
     /// The last entry.
@@ -456,8 +437,10 @@ impl Tree {
         }
         let new_id = self.inners.push(new);
         let (low, high) = self.fences(path, depth);
-        self.refit_inner(arena, id, low, Some(up));
-        self.refit_inner(arena, new_id, Some(up), high);
+        for (id, low, high) in [(id, low, Some(up)), (new_id, Some(up), high)] {
+            let routed = self.skip_between(arena, low, high);
+            self.inners.get_mut(id).fit(arena, routed);
+        }
         (up, new_id)
     }
 
@@ -490,11 +473,6 @@ impl Tree {
         if skip >= leaf.skip as usize + MIN_SKIP_GAIN {
             refit(arena, &mut leaf.skip, skip, &mut leaf.prefix[..leaf.len as usize], &leaf.loc);
         }
-    }
-
-    fn refit_inner(&mut self, arena: &Arena, id: u32, low: Option<Loc>, high: Option<Loc>) {
-        let routed = self.skip_between(arena, low, high);
-        self.inners.get_mut(id).fit(arena, routed);
     }
 }
 

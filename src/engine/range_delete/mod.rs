@@ -91,8 +91,7 @@ impl Fragment {
 /// key.
 fn parts(delete: &RangeDelete) -> impl Iterator<Item = (Key, Option<Key>)> {
     let start = delete.start.as_slice();
-    let end = Some(delete.end.as_slice());
-    let end = end.filter(|end| !end.is_empty());
+    let end = delete.end();
     let before = end.map_or(RESERVED_KEY_PREFIX, |end| end.min(RESERVED_KEY_PREFIX));
     let behind = start.max(RESERVED_KEY_END);
     let before = (start < before).then(|| (Key::from(start), Some(Key::from(before))));

@@ -15,7 +15,7 @@ use crate::manifest::version::Version;
 use crate::read::lookups::Lookups;
 use crate::read::{GetVersioned, find_in_sstables};
 use beachdb_base::{KeyVersion, SequenceNumber};
-use beachdb_sstable::Wanted;
+use beachdb_sstable::{Fetch, Wanted};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
@@ -83,7 +83,7 @@ impl ReadAhead {
         let finish = |(key, lookup)| {
             let found = match lookup {
                 GetVersioned::Ready(found) => found,
-                GetVersioned::NeedsDisk(job) => job.run_ahead().ok()?,
+                GetVersioned::NeedsDisk(job) => job.read(Fetch::Ahead).ok()?,
             };
             Some((key, found.map(|(version, _)| version)))
         };

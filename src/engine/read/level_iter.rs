@@ -23,17 +23,15 @@ pub struct LevelIter {
 }
 
 impl LevelIter {
-    /// Creates an iterator over `sstables[range]`. It has no position until a seek.
-    #[must_use]
-    pub const fn new(sstables: Tables, range: Range<usize>, fetch: Fetch) -> Self {
-        let at = range.end;
-        Self { sstables, range, at, iter: None, fetch, reader_seq: None }
-    }
-
-    /// The same iterator, which may omit versions that are superseded at `seq`.
-    #[must_use]
-    pub fn for_reader_at(self, seq: SequenceNumber) -> Self {
-        Self { reader_seq: Some(seq), ..self }
+    /// Creates an iterator over `sstables[range]`, which may omit the versions that are superseded
+    /// at `seq`. It has no position until a seek.
+    pub const fn new(
+        sstables: Tables,
+        range: Range<usize>,
+        fetch: Fetch,
+        seq: Option<SequenceNumber>,
+    ) -> Self {
+        Self { sstables, at: range.end, range, iter: None, fetch, reader_seq: seq }
     }
 
     /// See [`TableIter::skip_blocks`].
@@ -137,7 +135,8 @@ impl LevelIter {
     }
 
     fn first_of(&mut self, at: usize) -> Result<(), EngineError> {
-        self.enter(at, TableIter::seek_to_first)
+        self.open(at)?;
+        self.advance(false, TableIter::seek_to_first)
     }
 
     /// Moves to the last entry before sstable `at`.
@@ -146,23 +145,8 @@ impl LevelIter {
             self.iter = None;
             return Ok(());
         }
-        self.enter(at - 1, TableIter::seek_to_last)
-    }
-
-    /// Opens sstable `at`, and moves to one of its ends with `seek`.
-    fn enter(
-        &mut self,
-        at: usize,
-        seek: impl FnOnce(&mut TableIter) -> Result<(), TableError>,
-    ) -> Result<(), EngineError> {
-        self.open(at)?;
-        let Some(iter) = &mut self.iter else { return Ok(()) };
-        let found = seek(iter);
-        if found.is_err() || !iter.valid() {
-            // No sstable is empty, so only an error leads here.
-            self.iter = None;
-        }
-        found.map_err(EngineError::from)
+        self.open(at - 1)?;
+        self.advance(true, TableIter::seek_to_last)
     }
 
     /// Makes sstable `at` the current one, without a seek. Past the range, there is no current one.

@@ -5,7 +5,6 @@
 //! line, which it updates once or twice per get. The statistics are the sums over all lines.
 
 use beachdb_sstable::Probe;
-use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The number of threads that can count without contention.
@@ -52,13 +51,8 @@ pub(crate) struct Lookups([Line; LINES]);
 fn line() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
-        static MINE: Cell<Option<usize>> = const { Cell::new(None) };
-    }
-    MINE.get().unwrap_or_else(|| {
-        let mine = NEXT.fetch_add(1, Ordering::Relaxed) % LINES;
-        MINE.set(Some(mine));
-        mine
-    })
+    static MINE: usize = NEXT.fetch_add(1, Ordering::Relaxed) % LINES; }
+    MINE.with(|mine| *mine)
 }
 
 impl Lookups {

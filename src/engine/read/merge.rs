@@ -26,14 +26,16 @@
 use crate::error::EngineError;
 use crate::manifest::edit::MAX_LEVELS;
 use crate::manifest::version::{Tables, Version};
-use crate::memtable::{MemIter, Memtable};
+use crate::memtable::{EntryRef, MemIter, Memtable};
 use crate::read::level_iter::LevelIter;
-use crate::read::run::RunIter;
+use crate::read::run::Run;
+use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::{self, Head, head};
 use beachdb_base::key_version::header_len;
 use beachdb_sstable::{Fetch, TableIter};
 use bytes::Bytes;
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// One sorted input.
@@ -43,10 +45,8 @@ pub enum Source<'a> {
     /// A frozen memtable.
     Frozen(MemIter<Arc<Memtable>>),
     /// A copied part of the active memtable.
-    Run(RunIter),
-    /// An sstable.
-    Table(TableIter),
-    /// Sorted sstables that do not overlap, as in each level deeper than 0.
+    Run(Run),
+    /// Sorted sstables that do not overlap: one of level 0, or those of a deeper level.
     Level(LevelIter),
 }
 
@@ -55,7 +55,12 @@ impl Source<'static> {
     pub fn once(run: impl Into<Tables>) -> Self {
         let run = run.into();
         let all = 0..run.len();
-        Self::Level(LevelIter::new(run, all, Fetch::Once))
+        Self::Level(LevelIter::new(run, all, Fetch::Once, None))
+    }
+
+    /// Reads one of [`Version::runs`] for a reader at `seq`. A seek opens the sstables.
+    pub fn for_reader(run: (Tables, Range<usize>), fetch: Fetch, seq: SequenceNumber) -> Self {
+        Self::Level(LevelIter::new(run.0, run.1, fetch, Some(seq)))
     }
 }
 
@@ -65,8 +70,7 @@ impl Source<'_> {
     fn current(&self) -> Option<(&[u8], u64)> {
         match self {
             Self::Level(iter) => iter.current().map(TableIter::key),
-            Self::Table(iter) => iter.valid().then(|| iter.key()),
-            memory => memory.current_in_memory(),
+            memory => memory.entry_in_memory().map(|entry| (entry.key, entry.trailer)),
         }
     }
 
@@ -75,17 +79,16 @@ impl Source<'_> {
     fn head(&self) -> Option<Head> {
         match self {
             Self::Level(iter) => iter.current().map(TableIter::head),
-            Self::Table(iter) => iter.valid().then(|| iter.head()),
-            memory => memory.current_in_memory().map(|(key, _)| head(key)),
+            memory => memory.entry_in_memory().map(|entry| head(entry.key)),
         }
     }
 
-    fn current_in_memory(&self) -> Option<(&[u8], u64)> {
+    fn entry_in_memory(&self) -> Option<EntryRef<'_>> {
         match self {
-            Self::Active(iter) => iter.entry().map(|e| (e.key, e.trailer)),
-            Self::Frozen(iter) => iter.entry().map(|e| (e.key, e.trailer)),
-            Self::Run(iter) => iter.entry().map(|e| (e.key, e.trailer)),
-            Self::Table(_) | Self::Level(_) => None,
+            Self::Active(iter) => iter.entry(),
+            Self::Frozen(iter) => iter.entry(),
+            Self::Run(run) => run.entry(),
+            Self::Level(_) => None,
         }
     }
 
@@ -93,17 +96,7 @@ impl Source<'_> {
     #[inline]
     const fn table(&self) -> Option<&TableIter> {
         match self {
-            Self::Table(iter) => Some(iter),
             Self::Level(iter) => iter.current(),
-            Self::Active(_) | Self::Frozen(_) | Self::Run(_) => None,
-        }
-    }
-
-    #[inline]
-    const fn table_mut(&mut self) -> Option<&mut TableIter> {
-        match self {
-            Self::Table(iter) => Some(iter),
-            Self::Level(iter) => iter.current_mut(),
             Self::Active(_) | Self::Frozen(_) | Self::Run(_) => None,
         }
     }
@@ -112,29 +105,8 @@ impl Source<'_> {
     #[inline]
     fn value_slice(&self) -> &[u8] {
         match self {
-            Self::Active(iter) => iter.entry().map_or(&[], |e| e.value),
-            Self::Frozen(iter) => iter.entry().map_or(&[], |e| e.value),
-            Self::Run(iter) => iter.entry().map_or(&[], |e| e.value),
-            Self::Table(iter) => iter.value(),
             Self::Level(iter) => iter.current().map_or(&[], TableIter::value),
-        }
-    }
-
-    /// The current value as owned bytes.
-    fn value(&self) -> Bytes {
-        match self {
-            Self::Table(iter) => iter.value_bytes(),
-            Self::Level(iter) => iter.current().map(TableIter::value_bytes).unwrap_or_default(),
-            memory => Bytes::copy_from_slice(memory.value_slice()),
-        }
-    }
-
-    /// An upper bound on the sequence numbers in the current sstable.
-    fn newest_seq(&self) -> u64 {
-        match self.table() {
-            Some(iter) => iter.table().properties().largest_seq,
-            // A source in memory may hold any sequence number.
-            None => u64::MAX,
+            memory => memory.entry_in_memory().map_or(&[], |entry| entry.value),
         }
     }
 
@@ -143,7 +115,6 @@ impl Source<'_> {
             Self::Active(iter) => iter.seek(key, trailer),
             Self::Frozen(iter) => iter.seek(key, trailer),
             Self::Run(iter) => iter.seek(key, trailer),
-            Self::Table(iter) => iter.seek(key, trailer)?,
             Self::Level(iter) => iter.seek(key, trailer)?,
         }
         Ok(())
@@ -154,7 +125,6 @@ impl Source<'_> {
             Self::Active(iter) => iter.seek_for_prev(key, trailer),
             Self::Frozen(iter) => iter.seek_for_prev(key, trailer),
             Self::Run(iter) => iter.seek_for_prev(key, trailer),
-            Self::Table(iter) => iter.seek_for_prev(key, trailer)?,
             Self::Level(iter) => iter.seek_for_prev(key, trailer)?,
         }
         Ok(())
@@ -165,7 +135,6 @@ impl Source<'_> {
             Self::Active(iter) => iter.seek_to_last(),
             Self::Frozen(iter) => iter.seek_to_last(),
             Self::Run(iter) => iter.seek_to_last(),
-            Self::Table(iter) => iter.seek_to_last()?,
             Self::Level(iter) => iter.seek_to_last()?,
         }
         Ok(())
@@ -178,12 +147,10 @@ impl Source<'_> {
             (Self::Active(iter), false) => iter.next(),
             (Self::Frozen(iter), false) => iter.next(),
             (Self::Run(iter), false) => iter.next(),
-            (Self::Table(iter), false) => iter.next()?,
             (Self::Level(iter), false) => iter.next()?,
             (Self::Active(iter), true) => iter.prev(),
             (Self::Frozen(iter), true) => iter.prev(),
             (Self::Run(iter), true) => iter.prev(),
-            (Self::Table(iter), true) => iter.prev()?,
             (Self::Level(iter), true) => iter.prev()?,
         }
         Ok(())
@@ -209,7 +176,8 @@ struct Slot {
 
 /// An iterator that merges sorted sources in the order of internal keys.
 pub struct Merge<'a> {
-    sources: Vec<Source<'a>>,
+    /// After one is replaced, seek, or call [`Merge::continue_at`].
+    pub(super) sources: Vec<Source<'a>>,
     /// The sources that are at an entry, in merge order. The first is the top.
     order: Vec<Slot>,
     /// Whether the merge runs backwards.
@@ -315,7 +283,6 @@ impl<'a> Merge<'a> {
             Source::Frozen(iter) => iter.next_key(),
             // A run has one version of each key.
             Source::Run(iter) => iter.next(),
-            Source::Table(iter) => iter.next_key()?,
             Source::Level(iter) => iter.next_key()?,
         }
         self.reorder_top();
@@ -326,7 +293,7 @@ impl<'a> Merge<'a> {
     #[must_use]
     #[inline]
     pub fn key(&self) -> Option<(&[u8], u64)> {
-        self.order.first().and_then(|top| self.sources[top.source].current())
+        self.top()?.current()
     }
 
     /// The head of the current user key. The merge must be at an entry.
@@ -339,8 +306,11 @@ impl<'a> Merge<'a> {
     /// Reads the current value if it is in a value block. After an error, seek again.
     #[inline]
     pub fn load_value(&mut self) -> Result<(), EngineError> {
-        let Some(iter) = self.top_table() else { return Ok(()) };
-        if let Err(error) = iter.load_value() {
+        let Some(top) = self.order.first() else { return Ok(()) };
+        if let Source::Level(level) = &mut self.sources[top.source]
+            && let Some(iter) = level.current_mut()
+            && let Err(error) = iter.load_value()
+        {
             self.order.clear();
             return Err(error.into());
         }
@@ -348,58 +318,57 @@ impl<'a> Merge<'a> {
     }
 
     #[inline]
-    fn top_table(&mut self) -> Option<&mut TableIter> {
-        self.sources[self.order.first()?.source].table_mut()
+    fn top(&self) -> Option<&Source<'a>> {
+        Some(&self.sources[self.order.first()?.source])
     }
 
     /// The header of the current entry, if it is a versioned put. The value need not be loaded.
     #[must_use]
     #[inline]
     pub fn header(&self) -> &[u8] {
-        let Some(top) = self.order.first() else { return &[] };
-        let source = &self.sources[top.source];
+        let Some(source) = self.top() else { return &[] };
         if let Some(iter) = source.table() {
             return iter.header();
         }
 
         // In memory, the header is a prefix of the stored value.
-        let stored = source.value_slice();
-        let Some((_, trailer)) = source.current() else { return &[] };
-        &stored[..header_len(trailer, stored)]
+        let Some(entry) = source.entry_in_memory() else { return &[] };
+        &entry.value[..header_len(entry.trailer, entry.value)]
     }
 
     /// The length of the current value, which need not be loaded.
     #[must_use]
     #[inline]
     pub fn value_len(&self) -> usize {
-        let Some(top) = self.order.first() else { return 0 };
-        let source = &self.sources[top.source];
-        match source.table() {
+        match self.top().and_then(Source::table) {
             Some(iter) => iter.value_len(),
-            None => source.value_slice().len(),
+            None => self.value_slice().len(),
         }
     }
 
     /// The current [loaded](Merge::load_value) value as owned bytes. It is empty at the end.
     #[must_use]
     pub fn value(&self) -> Bytes {
-        let Some(top) = self.order.first() else { return Bytes::new() };
-        self.sources[top.source].value()
+        match self.top().and_then(Source::table) {
+            Some(iter) => iter.value_bytes(),
+            None => Bytes::copy_from_slice(self.value_slice()),
+        }
     }
 
     /// The current [loaded](Merge::load_value) value. It is empty at the end.
     #[must_use]
     #[inline]
     pub(crate) fn value_slice(&self) -> &[u8] {
-        let Some(top) = self.order.first() else { return &[] };
-        self.sources[top.source].value_slice()
+        let Some(source) = self.top() else { return &[] };
+        source.value_slice()
     }
 
     /// Whether every version in the top sstable is older than `seq`. If so, a range delete at `seq`
     /// hides all of the sstable's entries in its range, and they can be skipped.
     #[must_use]
     pub(crate) fn top_is_older(&self, seq: u64) -> bool {
-        self.order.first().is_some_and(|top| self.sources[top.source].newest_seq() < seq)
+        let Some(iter) = self.top().and_then(Source::table) else { return false };
+        iter.table().properties().largest_seq < seq
     }
 
     /// Skips `start..end` in the top sstable only. Forwards, it moves to the first entry at or
@@ -409,28 +378,25 @@ impl<'a> Merge<'a> {
     /// A level skips no further than its current sstable, because [`Merge::top_is_older`] checks
     /// only that one.
     pub(crate) fn pass_top(&mut self, start: &[u8], end: Option<&[u8]>) -> Result<(), EngineError> {
-        let Some(top) = self.order.first() else { return Ok(()) };
-        match (&mut self.sources[top.source], self.reverse) {
-            (Source::Level(iter), false) => iter.pass(end)?,
-            (Source::Level(iter), true) => iter.pass_back(start)?,
-            (source, false) => match end {
-                Some(end) => source.seek(end, u64::MAX)?,
-                None => {
-                    self.remove_top();
-                    return Ok(());
-                }
-            },
-            (source, true) => source.seek_for_prev(start, u64::MAX)?,
+        match self.reverse {
+            false => self.top_level().pass(end)?,
+            true => self.top_level().pass_back(start)?,
         }
         self.reorder_top();
         Ok(())
     }
 
+    fn top_level(&mut self) -> &mut LevelIter {
+        match &mut self.sources[self.order[0].source] {
+            Source::Level(iter) => iter,
+            _ => unreachable!("the top is an sstable"),
+        }
+    }
+
     /// Whether the position is the first entry of a block with newest versions.
     #[inline]
     pub fn begins_block(&self) -> bool {
-        let table = self.order.first().and_then(|top| self.sources[top.source].table());
-        table.is_some_and(TableIter::begins_block)
+        self.top().and_then(Source::table).is_some_and(TableIter::begins_block)
     }
 
     /// From the start of a block, skips the blocks before `end` that no other source overlaps.
@@ -447,24 +413,9 @@ impl<'a> Merge<'a> {
         };
         let end = end.map(<[u8]>::to_vec);
 
-        let keys = match &mut self.sources[self.order[0].source] {
-            Source::Table(iter) => iter.skip_blocks(end.as_deref())?,
-            Source::Level(iter) => iter.skip_blocks(end.as_deref())?,
-            _ => unreachable!("only sstables have blocks"),
-        };
+        let keys = self.top_level().skip_blocks(end.as_deref())?;
         self.reorder_top();
         Ok(keys)
-    }
-
-    /// Removes the top source, which is exhausted.
-    fn remove_top(&mut self) {
-        self.order.remove(0);
-    }
-
-    /// Replaces source `number` with another run of the active memtable. Position it with
-    /// [`Merge::continue_at`].
-    pub fn replace(&mut self, number: usize, source: Source<'a>) {
-        self.sources[number] = source;
     }
 
     /// Seeks source `number` to (`key`, `trailer`) in the merge's direction. The other sources do
@@ -496,7 +447,7 @@ impl<'a> Merge<'a> {
     fn reorder_top(&mut self) {
         let top = &mut self.order[0];
         let Some(head) = self.sources[top.source].head() else {
-            self.remove_top();
+            self.order.remove(0);
             return;
         };
         top.head = head;

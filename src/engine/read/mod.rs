@@ -125,7 +125,7 @@ impl GetJob {
     /// same time.
     pub fn prefetch(&self) {
         if let Some(live) = self.sstables.first() {
-            live.prefetch(&self.key, self.seq);
+            live.if_open(|sstable| sstable.prefetch(&self.key, self.seq));
         }
     }
 
@@ -146,13 +146,7 @@ impl GetJob {
         self.read(Fetch::Scan)
     }
 
-    /// Like [`GetJob::run_versioned`], but keeps the block in the cache, because the key is needed
-    /// again soon.
-    pub(crate) fn run_ahead(self) -> Result<Option<VersionedValue>, EngineError> {
-        self.read(Fetch::Ahead)
-    }
-
-    fn read(mut self, fetch: Fetch) -> Result<Option<VersionedValue>, EngineError> {
+    pub(crate) fn read(mut self, fetch: Fetch) -> Result<Option<VersionedValue>, EngineError> {
         for live in &self.sstables {
             let sstable = live.open()?;
             if let Some(entry) =

@@ -21,14 +21,12 @@
 use crate::compaction::GarbageSink;
 use crate::context::Context;
 use crate::error::EngineError;
-use crate::manifest::edit::MAX_LEVELS;
-use crate::manifest::version::{LiveTable, Tables, Version};
+use crate::manifest::version::{Tables, Version};
 use crate::memtable::{MemIter, Memtable};
 use crate::range_delete::RangeDeletes;
 use crate::read::counted::{CountedRanges, PIECE_STEPS, Plan};
-use crate::read::level_iter::LevelIter;
-use crate::read::merge::{Merge, Source};
-use crate::read::run::{Run, RunIter, RunLimits};
+use crate::read::merge::Source;
+use crate::read::run::{Run, RunLimits};
 use crate::read::visible::{SearchEnd, Visible};
 use beachdb_base::backup::LiveKey;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
@@ -214,15 +212,11 @@ pub struct ScanJob {
     /// The options, with the range narrowed to the unread part.
     options: ScanOptions,
     run: Run,
-    /// Keys from here on are not in `run`; in reverse, keys before this one.
-    run_end: Option<Vec<u8>>,
     deletes: Arc<RangeDeletes>,
     /// Oldest first.
     frozen: Vec<Arc<Memtable>>,
-    /// The sstables of level 0 that overlap the range.
-    sstables: Vec<Arc<LiveTable>>,
-    /// The overlapping sstables of each deeper level.
-    levels: Vec<(Tables, Range<usize>)>,
+    /// See [`Version::runs`].
+    sstables: Vec<(Tables, Range<usize>)>,
     garbage: Option<GarbageSink>,
 }
 
@@ -286,6 +280,9 @@ impl ScanJob {
         }
         let options = &self.options;
         let limits = RunLimits {
+            start: &options.start,
+            end: options.end.as_deref(),
+            seq: self.found.seq,
             live: options.limit,
             // Often the sstables fill the slice, and most of the copy is not used.
             bytes: options.max_bytes.min(SCAN_CACHED_BYTES),
@@ -293,31 +290,31 @@ impl ScanJob {
             keys: SCAN_SLICE_STEPS,
             reverse: options.reverse,
         };
-        let end = options.end.as_deref();
-        (self.run, self.run_end) = Run::copy(active, &options.start, end, self.found.seq, limits);
+        self.run = Run::copy(active, limits);
         Ok(false)
     }
 
     /// Does the job's part.
     fn finish(&mut self, fetch: Fetch, steps: usize) -> Result<(), EngineError> {
-        if let Some(bound) = &self.run_end {
+        let mut run = std::mem::take(&mut self.run);
+        let run_end = run.bound.take();
+        if let Some(bound) = &run_end {
             if self.options.reverse {
                 self.options.start.clone_from(bound);
             } else {
                 self.options.end = Some(bound.clone());
             }
         }
-        let run = RunIter::new(Arc::new(std::mem::take(&mut self.run)));
         self.read(Source::Run(run), fetch, (steps, usize::MAX))?;
         if self.found.resume.is_none() {
-            self.found.resume = self.run_end.take();
+            self.found.resume = run_end;
         }
         Ok(())
     }
 
     /// Reads as much of the slice as is in memory. Returns whether the slice is complete.
     fn begin(&mut self, active: &Memtable) -> Result<bool, EngineError> {
-        let in_sstables = !self.sstables.is_empty() || !self.levels.is_empty();
+        let in_sstables = !self.sstables.is_empty();
         let most = match self.options.cached {
             _ if !in_sstables => (SCAN_SLICE_STEPS, usize::MAX),
             0 => return Ok(false),
@@ -351,20 +348,12 @@ impl ScanJob {
         let mut sources = vec![active];
         let frozen = self.frozen.iter().rev();
         sources.extend(frozen.map(|t| Source::Frozen(MemIter::new(Arc::clone(t)))));
-        for sstable in &self.sstables {
-            sources.push(Source::Table(sstable.iter(fetch)?.lazy().for_reader_at(seq)));
-        }
-        sources.extend(self.levels.iter().map(|(sstables, range)| {
-            Source::Level(
-                LevelIter::new(Arc::clone(sstables), range.clone(), fetch).for_reader_at(seq),
-            )
-        }));
+        sources.extend(self.sstables.iter().map(|run| Source::for_reader(run.clone(), fetch, seq)));
         let (mut steps, most_bytes) = most;
         self.found.looked += SEEK_STEPS * sources.len() + steps;
         let deletes = Arc::clone(&self.deletes);
-        let horizon = self.garbage.as_ref().map_or(SequenceNumber::ZERO, GarbageSink::horizon);
-        let visible = Visible::new(Merge::new(sources), deletes, self.found.seq);
-        let mut visible = visible.for_scan(self.options.keys_only, horizon);
+        let horizon = self.garbage.as_ref().map_or(SequenceNumber::ZERO, |sink| sink.horizon);
+        let mut visible = Visible::new(sources, deletes, seq, self.options.keys_only, horizon);
         let Self { found, counted, options, .. } = self;
         let found = match counted {
             Some(tally) => add_count(found, tally, &mut visible, options, &mut steps),
@@ -401,20 +390,11 @@ pub(crate) fn prepare<'a>(
     }
     let found = ScanSlice { seq, ..ScanSlice::default() };
     let end = options.end.as_deref().map(|end| end.max(&options.start));
-    let wanted =
-        |t: &&Arc<LiveTable>| t.meta.smallest_seq <= seq.0 && t.overlaps(&options.start, end);
-    let sstables: Vec<_> = version.level(0).iter().filter(wanted).cloned().collect();
-    let levels: Vec<_> = (1..MAX_LEVELS)
-        .map(|level| (version.level(level), version.overlapping(level, &options.start, end)))
-        .filter(|(_, range)| !range.is_empty())
-        .map(|(sstables, range)| (Arc::clone(sstables), range))
-        .collect();
+    let sstables = version.runs(&options.start, end, seq);
     let frozen = frozen.cloned().collect();
     let deletes = Arc::clone(deletes);
     let run = Run::default();
-    let run_end = None;
-    let counted = None;
-    ScanJob { found, counted, options, run, run_end, deletes, frozen, sstables, levels, garbage }
+    ScanJob { found, counted: None, options, run, deletes, frozen, sstables, garbage }
 }
 
 fn seek(visible: &mut Visible<'_>, options: &ScanOptions) -> Result<(), EngineError> {

@@ -37,7 +37,7 @@ pub enum SearchEnd {
 /// An iterator over the entries of a merge that one reader sees. Starts at no position: seek first,
 /// then [`Visible::find`].
 pub struct Visible<'a> {
-    merge: Merge<'a>,
+    pub(super) merge: Merge<'a>,
     cover: Cover,
     /// The largest trailer that the reader can see.
     newest: u64,
@@ -90,29 +90,28 @@ impl Kept {
 }
 
 impl<'a> Visible<'a> {
-    /// What a reader at `seq` sees of `merge`, of which `deletes` hide a part.
-    #[must_use]
-    pub fn new(merge: Merge<'a>, deletes: Arc<RangeDeletes>, seq: SequenceNumber) -> Self {
+    /// What a reader at `seq` sees of `sources`, of which `deletes` hide a part. With `keys_only`,
+    /// it reads no value block. [`Visible::take_garbage`] counts the deletes up to `horizon`.
+    pub fn new(
+        sources: Vec<Source<'a>>,
+        deletes: Arc<RangeDeletes>,
+        seq: SequenceNumber,
+        keys_only: bool,
+        horizon: SequenceNumber,
+    ) -> Self {
         Self {
-            merge,
+            merge: Merge::new(sources),
             cover: Cover::new(deletes, seq),
             newest: seek_trailer(seq),
             back: false,
-            keys_only: false,
-            horizon: 0,
+            keys_only,
+            horizon: horizon.0,
             garbage: 0,
             key: Vec::new(),
             passing: None,
             trailer: 0,
             value: Kept::default(),
         }
-    }
-
-    /// The same for a scan. With `keys_only`, it reads no value block, and has no values.
-    /// [`Visible::take_garbage`] counts the deletes up to `horizon`.
-    #[must_use]
-    pub(crate) fn for_scan(self, keys_only: bool, horizon: SequenceNumber) -> Self {
-        Self { keys_only, horizon: horizon.0, ..self }
     }
 
     /// The deleted keys that it has passed over since the last call, and that no reader needs.
@@ -137,20 +136,9 @@ impl<'a> Visible<'a> {
         }
     }
 
-    /// Replaces source `number`. A seek must follow.
-    pub(crate) fn set_source(&mut self, number: usize, source: Source<'a>) {
-        self.merge.replace(number, source);
-    }
-
-    /// Replaces source `number`, and positions it at `key`, or before `key` if moving backwards.
-    /// The other sources must already be there.
-    pub fn replace(
-        &mut self,
-        number: usize,
-        source: Source<'a>,
-        key: &[u8],
-    ) -> Result<(), EngineError> {
-        self.merge.replace(number, source);
+    /// Positions source `number`, which was replaced, at `key`, or before `key` if moving
+    /// backwards. The other sources must already be there.
+    pub fn continue_at(&mut self, number: usize, key: &[u8]) -> Result<(), EngineError> {
         self.merge.continue_at(number, key, if self.back { u64::MAX } else { self.newest })
     }
 

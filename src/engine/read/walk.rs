@@ -14,11 +14,9 @@ use crate::Engine;
 use crate::compaction::GarbageSink;
 use crate::context::Context;
 use crate::error::EngineError;
-use crate::manifest::edit::MAX_LEVELS;
 use crate::memtable::{MemIter, Memtable};
-use crate::read::level_iter::LevelIter;
-use crate::read::merge::{Merge, Source};
-use crate::read::run::{Run, RunIter, RunLimits};
+use crate::read::merge::Source;
+use crate::read::run::{Run, RunLimits};
 use crate::read::visible::{SearchEnd, Visible};
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
@@ -52,14 +50,14 @@ pub struct Walk {
     start: Vec<u8>,
     /// The exclusive end of the range, if it has one.
     end: Option<Vec<u8>>,
-    visible: Visible<'static>,
+    pub(crate) visible: Visible<'static>,
     /// The generation of the active memtable from which the run was copied.
     generation: u64,
     /// Forwards the run holds the keys below this one, backwards those from this one on; `None`:
     /// all in the bounds.
     run_bound: Option<Vec<u8>>,
     run_entries: usize,
-    back: bool,
+    pub(crate) back: bool,
     next: Next,
     /// Keys that one move may look at.
     pub most_steps: usize,
@@ -73,10 +71,10 @@ pub struct Walk {
 /// What [`Walk::run`] does first.
 enum Next {
     Step,
-    /// Install a new run, and seek all sources to this key.
-    Seek(RunIter, Option<Vec<u8>>),
-    /// Install a new run, and seek only that run to this key.
-    Replace(RunIter, Vec<u8>),
+    /// Seek all sources to this key.
+    Seek(Option<Vec<u8>>),
+    /// Seek only the new run to this key.
+    Replace(Vec<u8>),
 }
 
 /// All sources, with an empty run.
@@ -86,30 +84,14 @@ fn visible_for(
     end: Option<&[u8]>,
     seq: SequenceNumber,
 ) -> Visible<'static> {
-    let mut sources = vec![Source::Run(RunIter::new(Arc::default()))];
+    let mut sources = vec![Source::Run(Run::default())];
     let is_wanted = |m: &&Arc<Memtable>| !m.is_empty() && end.is_none_or(|end| start < end);
     let frozen = cx.memtables.frozen().iter().rev().map(|f| &f.memtable).filter(is_wanted);
     sources.extend(frozen.map(|m| Source::Frozen(MemIter::new(Arc::clone(m)))));
 
-    let wanted = cx.versions.current().level(0).iter();
-    let wanted = wanted.filter(|t| t.meta.smallest_seq <= seq.0 && t.overlaps(start, end));
-    sources.extend(wanted.map(|t| {
-        // `LevelIter` opens the sstable at the first seek, when the engine is no longer borrowed.
-        let sstables = std::iter::once(Arc::clone(t)).collect();
-        Source::Level(LevelIter::new(sstables, 0..1, Fetch::Scan).for_reader_at(seq))
-    }));
-
-    for level in 1..MAX_LEVELS {
-        let range = cx.versions.current().overlapping(level, start, end);
-        if !range.is_empty() {
-            let sstables = Arc::clone(cx.versions.current().level(level));
-            sources.push(Source::Level(
-                LevelIter::new(sstables, range, Fetch::Scan).for_reader_at(seq),
-            ));
-        }
-    }
-    Visible::new(Merge::new(sources), Arc::clone(cx.range_deletes.all()), seq)
-        .for_scan(false, cx.horizon())
+    let runs = cx.versions.current().runs(start, end, seq).into_iter();
+    sources.extend(runs.map(|run| Source::for_reader(run, Fetch::Scan, seq)));
+    Visible::new(sources, Arc::clone(cx.range_deletes.all()), seq, false, cx.horizon())
 }
 
 impl Drop for Walk {
@@ -171,8 +153,8 @@ impl Walk {
         self.run_entries = FIRST_RUN;
         self.back = back;
         self.take_sources(engine);
-        let run = self.next_run(engine, at.as_deref());
-        self.next = Next::Seek(run, at);
+        self.next_run(engine, at.as_deref());
+        self.next = Next::Seek(at);
         self.steps = self.most_steps;
     }
 
@@ -200,46 +182,45 @@ impl Walk {
         renewed
     }
 
-    /// The next part of the active memtable: forwards from `at`, backwards before it.
-    fn next_run(&mut self, engine: &Engine, at: Option<&[u8]>) -> RunIter {
+    /// Copies the next part of the active memtable: forwards from `at`, backwards before it.
+    fn next_run(&mut self, engine: &Engine, at: Option<&[u8]>) {
+        let (start, end) = match at {
+            Some(key) if !self.back => (key, self.end.as_deref()),
+            end => (self.start.as_slice(), end),
+        };
         let limits = RunLimits {
+            start,
+            end,
+            seq: self.seq,
             live: self.run_entries,
             bytes: RUN_BYTES,
             keys_only: false,
             keys: SCAN_SLICE_STEPS,
             reverse: self.back,
         };
+        let mut run = Run::copy(engine.cx.memtables.active(), limits);
+
         self.run_entries = (self.run_entries * 4).min(SCAN_SLICE_STEPS);
-        let (start, end) = match at {
-            Some(key) if !self.back => (key, self.end.as_deref()),
-            end => (self.start.as_slice(), end),
-        };
-        let (run, bound) = Run::copy(engine.cx.memtables.active(), start, end, self.seq, limits);
-        self.run_bound = bound;
-        self.steps = self.steps.saturating_sub(run.newer());
-        RunIter::new(Arc::new(run))
+        self.run_bound = run.bound.take();
+        self.steps = self.steps.saturating_sub(run.newer);
+        self.visible.merge.sources[RUN] = Source::Run(run);
     }
 
     /// Prepares to continue after [`StepEnd::Renew`], without I/O. [`Walk::run`] makes the move.
     pub fn renew(&mut self, engine: &Engine) {
         let Some(bound) = self.run_bound.take() else { return };
         let renewed = self.take_sources(engine);
-        let run = self.next_run(engine, Some(&bound));
-        self.next = if renewed { Next::Seek(run, Some(bound)) } else { Next::Replace(run, bound) };
+        self.next_run(engine, Some(&bound));
+        self.next = if renewed { Next::Seek(Some(bound)) } else { Next::Replace(bound) };
     }
 
     /// Makes the prepared move. It may wait for the disk, so it does not borrow the engine.
     pub fn run(&mut self) -> Result<StepEnd, EngineError> {
         match std::mem::replace(&mut self.next, Next::Step) {
             Next::Step => {}
-            Next::Replace(run, bound) => self.visible.replace(RUN, Source::Run(run), &bound)?,
-            Next::Seek(run, at) => {
-                self.visible.set_source(RUN, Source::Run(run));
-                match at {
-                    Some(key) if !self.back => self.visible.seek(&key)?,
-                    end => self.visible.seek_back(end.as_deref())?,
-                }
-            }
+            Next::Replace(bound) => self.visible.continue_at(RUN, &bound)?,
+            Next::Seek(Some(key)) if !self.back => self.visible.seek(&key)?,
+            Next::Seek(end) => self.visible.seek_back(end.as_deref())?,
         }
         self.find(self.steps)
     }
@@ -273,17 +254,5 @@ impl Walk {
             _ if steps == 0 => StepEnd::Limit,
             _ => StepEnd::Renew,
         })
-    }
-
-    /// Whether it goes backwards.
-    #[must_use]
-    pub const fn is_back(&self) -> bool {
-        self.back
-    }
-
-    /// Gives access to the current entry.
-    #[must_use]
-    pub const fn visible(&self) -> &Visible<'static> {
-        &self.visible
     }
 }

@@ -183,7 +183,7 @@ impl Census {
         let deletes = Arc::clone(cx.range_deletes.all());
         let clock = Arc::clone(&cx.clock);
         cx.jobs.submit(Lane::Maintenance, move || {
-            let sampler = Sampler::new(&version, &deletes);
+            let sampler = Sampler { version: &version, deletes: &deletes };
             let (mut tables, began) = (Vec::new(), clock.now());
             for (sstable, counted) in due.into_iter().zip(counted) {
                 let samples = sampler.sections(&sstable, SAMPLES_PER_SECTION).unwrap_or_default();

@@ -24,15 +24,11 @@ pub(crate) struct Sample {
 }
 
 pub(crate) struct Sampler<'a> {
-    version: &'a Version,
-    deletes: &'a RangeDeletes,
+    pub version: &'a Version,
+    pub deletes: &'a RangeDeletes,
 }
 
-impl<'a> Sampler<'a> {
-    pub fn new(version: &'a Version, deletes: &'a RangeDeletes) -> Self {
-        Self { version, deletes }
-    }
-
+impl Sampler<'_> {
     /// Takes at most `most` samples of each section, with the bytes that each represents. The
     /// current versions thus get their own samples, even if most of the sstable is superseded.
     pub fn sections(

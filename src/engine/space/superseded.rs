@@ -66,7 +66,7 @@ impl HistorySample {
     pub fn run(self) -> Result<SequenceNumber, EngineError> {
         let step = self.budget_bytes / SAMPLES_PER_BUDGET;
         let step = step.max(self.version.bytes() / MAX_SAMPLES).max(MIN_STEP_BYTES);
-        let sampler = Sampler::new(&self.version, &self.deletes);
+        let sampler = Sampler { version: &self.version, deletes: &self.deletes };
         let mut ends = Vec::new();
         let mut offset = step / 2;
         for sstable in self.version.tables() {

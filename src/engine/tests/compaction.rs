@@ -700,7 +700,7 @@ fn what_a_range_delete_hides_goes_and_internal_rows_stay() {
     let mut state = State::clone(cx.versions.durable());
     state.range_deletes.insert(seq, delete);
     cx.range_deletes = range_delete::LiveRangeDeletes::new(&state, false);
-    cx.versions.replace(Arc::new(state), cx.versions.current().with(&[], Vec::new()));
+    cx.versions.replace(Arc::new(state), cx.versions.current().with(&[], &[]));
     rig.engine.compaction.picker.look_again();
     rig.compact_all();
     assert_eq!(rig.scan(ScanOptions::default()).len(), 200);

@@ -156,14 +156,7 @@ impl BulkLoad {
     ) -> Result<State, EngineError> {
         self.end_run()?;
         let Self { dir, options, runs, next_file, .. } = self;
-        let failed = |source| {
-            EngineError::from(IoError {
-                op: "load into",
-                path: dir.path.clone(),
-                offset: None,
-                source,
-            })
-        };
+        let failed = |source| EngineError::Io(IoError::new("load into", &dir.path, None, source));
         let pick = Pick { output: BOTTOM, ..Pick::in_place(Reason::Manual, 0, runs.clone()) };
         let job = CompactJob {
             dir: dir.clone(),

@@ -33,7 +33,7 @@ impl Candidates {
         self.smallest = self.smallest.min(seq);
         while let Some(&(largest, .., bytes)) = self.heap.peek()
             && largest > self.smallest
-            && (self.bytes - bytes >= found.max_bytes() || !found.wants(largest))
+            && (self.bytes - bytes >= found.max_bytes || !found.wants(largest))
         {
             found.end_before(SequenceNumber(largest));
             self.bytes -= bytes;
@@ -52,7 +52,7 @@ pub(super) fn search(sstables: &[Arc<LiveTable>], found: &mut Smallest) -> Resul
             break;
         }
         let sstable = live.open()?;
-        let [present, past] = sstable.blocks_of(found.first_key(), found.end());
+        let [present, past] = sstable.blocks_of(found.first_key(), found.end.as_deref());
         let pairs = SequenceIter::new(&sstable, found.wanted(), present.start..past.end);
         // A range with fewer blocks than the index is cheaper to read whole.
         let Some(mut pairs) = pairs.filter(|it| it.unread_blocks() < present.len() + past.len())

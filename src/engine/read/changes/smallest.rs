@@ -27,11 +27,11 @@ const FEW: usize = 256;
 #[derive(Debug)]
 pub struct Smallest {
     start: Vec<u8>,
-    end: Option<Vec<u8>>,
+    pub end: Option<Vec<u8>>,
     from: u64,
     /// The exclusive upper bound of the wanted sequence numbers.
     until: u64,
-    max_bytes: usize,
+    pub max_bytes: usize,
     bytes: usize,
     /// By sequence number, [position](key_version::position), and key.
     kept: BTreeMap<(SequenceNumber, u32, Bytes), ChangeKind>,
@@ -78,16 +78,6 @@ impl Smallest {
         while self.largest().is_some_and(|largest| largest.0 >= self.until) {
             self.drop_last();
         }
-    }
-
-    /// The first key past the range; `None` if there is none.
-    pub fn end(&self) -> Option<&[u8]> {
-        self.end.as_deref()
-    }
-
-    /// The most bytes that are kept.
-    pub const fn max_bytes(&self) -> usize {
-        self.max_bytes
     }
 
     /// Whether this version may be kept.

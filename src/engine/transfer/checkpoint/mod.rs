@@ -40,9 +40,8 @@ use crate::error::EngineError;
 use crate::manifest::edit::TableMeta;
 use crate::manifest::recovery;
 use crate::manifest::state::State;
-use crate::manifest::version::Version;
-use crate::manifest::{Manifest, TMP_SUFFIX, remove_or_warn, table_file_name, tmp};
-use beachdb_env::{Disk, File, IoError, IoResult, LockGuard, OpenMode};
+use crate::manifest::{Manifest, TMP_SUFFIX, remove_or_warn, table_file_name, tmp, write_new};
+use beachdb_env::{Disk, File, IoError, IoResult, LockGuard, OpenMode, parent_of};
 use beachdb_wal::LogKind;
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -221,31 +220,22 @@ pub enum CheckpointStep {
 pub struct CheckpointWork {
     dir: PathBuf,
     description: Description,
-    state: State,
+    source: PinnedTables,
     files: Transfer,
     /// The lock of DIR.tmp, from the first step on.
     lock: Option<Box<dyn LockGuard>>,
-    /// Keeps the sstables.
-    _pin: Arc<Version>,
 }
 
 impl CheckpointWork {
     pub(crate) fn new(cx: &Context, dir: &Path, origin: Option<Origin>) -> Self {
-        let mut state = State::clone(cx.versions.durable());
-        beachdb_base::planted!(CheckpointMissesFlush).then(|| state.tables.pop_last());
+        let mut source = PinnedTables::new(cx);
+        beachdb_base::planted!(CheckpointMissesFlush).then(|| source.state.tables.pop_last());
 
         // Without a slash at the end, because the temporary directory is called DIR.tmp.
         let dir: PathBuf = dir.components().collect();
-        let to = tmp(&dir).join(ENGINE_DIR);
-        let disk = Arc::clone(&cx.dir.disk);
-        Self {
-            description: Description::of(&state, origin),
-            files: Transfer::new(disk, cx.options.dir.clone(), to, &state),
-            state,
-            dir,
-            lock: None,
-            _pin: Arc::clone(cx.versions.current()),
-        }
+        let files = source.transfer(tmp(&dir).join(ENGINE_DIR));
+        let description = Description::of(&source.state, origin);
+        Self { dir, description, source, files, lock: None }
     }
 
     /// The bytes of the finished sstables, and of all sstables.
@@ -299,7 +289,7 @@ impl CheckpointWork {
         if !self.files.step()? {
             return Ok(false);
         }
-        write_manifest(&disk, &self.files.to, &self.state)?;
+        write_manifest(&disk, &self.files.to, &self.source.state)?;
         let temp = tmp(&self.dir);
         write_new(&*disk, &temp.join(DESCRIPTION_NAME), self.description.encode().as_bytes())?;
         if !beachdb_base::planted!(CheckpointDirNotSynced) {
@@ -328,15 +318,6 @@ impl CheckpointWork {
     }
 }
 
-/// The directory that holds `path`; `.` for a bare name.
-fn parent_of(path: &Path) -> &Path {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        Some(_) => Path::new("."),
-        None => path,
-    }
-}
-
 /// Writes the manifest and `CURRENT` in `dir`, which must already hold the sstables of `state`. The
 /// whole directory is durable afterwards.
 pub fn write_manifest(disk: &Arc<dyn Disk>, dir: &Path, state: &State) -> Result<(), EngineError> {
@@ -344,13 +325,6 @@ pub fn write_manifest(disk: &Arc<dyn Disk>, dir: &Path, state: &State) -> Result
     let number = state.next_file.max(1);
     state.next_file = number + 1;
     Manifest::new(Arc::clone(disk), dir.to_path_buf()).rotate(number, &state)
-}
-
-/// Creates a small file and syncs it. Its name is not durable yet.
-fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> IoResult<()> {
-    let file = disk.open(path, OpenMode::CreateNew)?;
-    file.write_at(0, bytes)?;
-    file.sync_data()
 }
 
 /// Makes DIR.tmp, if it is not there, and takes the lock in it.
@@ -563,12 +537,8 @@ impl Transfer {
         let why = format!(
             "{needed} bytes are needed, and {free} are free; free more space, or choose another directory"
         );
-        Err(IoError {
-            op: "copy into",
-            path: self.to.clone(),
-            offset: None,
-            source: io::Error::new(io::ErrorKind::StorageFull, why),
-        })
+        let source = io::Error::new(io::ErrorKind::StorageFull, why);
+        Err(IoError::new("copy into", &self.to, None, source))
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct PinnedTables {
     disk: Arc<dyn Disk>,
     from: PathBuf,
-    state: State,
+    pub(super) state: State,
     _pin: Arc<Version>,
 }
 
@@ -43,9 +43,12 @@ impl PinnedTables {
     /// copied only if they cannot be hard-linked. Blocks.
     pub fn link_into(&self, dir: &Path) -> Result<(), EngineError> {
         self.disk.create_dir_all(dir)?;
-        let mut transfer =
-            Transfer::new(Arc::clone(&self.disk), self.from.clone(), dir.into(), &self.state);
+        let mut transfer = self.transfer(dir.into());
         while !transfer.step()? {}
         write_manifest(&self.disk, dir, &self.state)
+    }
+
+    pub(super) fn transfer(&self, to: PathBuf) -> Transfer {
+        Transfer::new(Arc::clone(&self.disk), self.from.clone(), to, &self.state)
     }
 }

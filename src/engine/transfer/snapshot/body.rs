@@ -14,14 +14,13 @@
 //! - A decoded description is consistent, so an install only has to compare it with the files.
 
 use crate::manifest::edit::{
-    EditFault, Input, RangeDelete, TableMeta, VersionEdit, decode_keyless_sstable,
-    decode_range_delete, decode_sstable, encode_range_delete, encode_sstable, share_a_seq,
+    EditFault, Input, RangeDelete, TableMeta, VersionEdit, decode_range_delete, decode_sstable,
+    encode_range_delete, encode_sstable, share_a_seq,
 };
 use crate::manifest::state::State;
 use beachdb_base::limits::{MAX_FILE_NUMBER, MAX_SNAPSHOT_BODY_BYTES};
 use beachdb_base::{LogIndex, SequenceNumber, Term, checksum, varint};
 
-/// The first bytes of a description.
 pub(crate) const SNAPSHOT_MAGIC: [u8; 4] = *b"BSNP";
 /// The newest format version this code writes and reads.
 pub(crate) const SNAPSHOT_VERSION: u8 = KEYLESS_VERSION + SHARED_STEP;
@@ -59,14 +58,9 @@ pub struct SnapshotBody {
 /// Why bytes are not a description that this program can use.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotBodyError {
-    /// Damage, or a mistake of the sender.
-    #[error("snapshot description: byte {offset}: expected {expected}")]
-    Bad {
-        /// Offset in the description.
-        offset: usize,
-        /// What a valid one has there.
-        expected: &'static str,
-    },
+    /// A field is not valid, or a newer version defines it.
+    #[error("snapshot description: {0}")]
+    Field(#[from] EditFault),
     /// The checksum does not match.
     #[error(
         "snapshot description: byte {offset}: expected crc32c {expected:08x}, found {found:08x}"
@@ -79,18 +73,6 @@ pub enum SnapshotBodyError {
         /// The stored checksum.
         found: u32,
     },
-    /// A number that a newer version defines.
-    #[error(
-        "snapshot description: byte {offset}: unknown {what} {found}; upgrade this node to the sender's version"
-    )]
-    Newer {
-        /// Offset in the description.
-        offset: usize,
-        /// The field that holds the number.
-        what: &'static str,
-        /// The number.
-        found: u8,
-    },
     /// The description exceeds the size limit.
     #[error("snapshot description: {bytes} bytes, the limit is {MAX_SNAPSHOT_BODY_BYTES}")]
     TooLarge {
@@ -100,15 +82,6 @@ pub enum SnapshotBodyError {
     /// Its parts contradict each other.
     #[error("snapshot description: {0}")]
     Contradiction(String),
-}
-
-impl From<EditFault> for SnapshotBodyError {
-    fn from(fault: EditFault) -> Self {
-        match fault {
-            EditFault::Bad { offset, expected } => Self::Bad { offset, expected },
-            EditFault::Newer { offset, what, found } => Self::Newer { offset, what, found },
-        }
-    }
 }
 
 impl SnapshotBody {
@@ -201,7 +174,7 @@ impl SnapshotBody {
 
     /// Decodes a description, which must fill all of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotBodyError> {
-        let bad = |offset, expected| SnapshotBodyError::Bad { offset, expected };
+        let bad = |offset, expected| SnapshotBodyError::Field(EditFault::Bad { offset, expected });
         if bytes.len() > MAX_SNAPSHOT_BODY_BYTES {
             return Err(SnapshotBodyError::TooLarge { bytes: bytes.len() });
         }
@@ -214,7 +187,7 @@ impl SnapshotBody {
             Some(&version @ PLAIN_VERSION..=SNAPSHOT_VERSION) => version,
             // Report a newer version first, because it may store its checksum elsewhere.
             Some(&found) => {
-                return Err(SnapshotBodyError::Newer { offset: 4, what: "format version", found });
+                return Err(EditFault::Newer { offset: 4, what: "format version", found }.into());
             }
             None => return Err(bad(4, "a format version")),
         };
@@ -233,8 +206,8 @@ impl SnapshotBody {
         Ok(body)
     }
 
-    fn decode_content(version: u8, content: &[u8]) -> Result<Self, SnapshotBodyError> {
-        let bad = |offset, expected| SnapshotBodyError::Bad { offset, expected };
+    fn decode_content(version: u8, content: &[u8]) -> Result<Self, EditFault> {
+        let bad = |offset, expected| EditFault::Bad { offset, expected };
         let mut input = Input { bytes: content, at: 5 };
         if input.take(3, "reserved bytes")? != [0; 3] {
             return Err(bad(5, "three reserved bytes of 0"));
@@ -245,20 +218,18 @@ impl SnapshotBody {
         let stream_at = input.at;
         let stream_bytes = input.u64("the length of the stream")?;
         let is_keyless = [KEYLESS_VERSION, KEYLESS_VERSION + SHARED_STEP].contains(&version);
-        let decode: fn(&mut Input<'_>) -> Result<TableMeta, EditFault> =
-            if is_keyless { decode_keyless_sstable } else { decode_sstable };
-        let mut sstables = Vec::new();
+        let mut tables = Vec::new();
         for _ in 0..input.u32("a number of sstables")? {
             let mut part = input.part("an sstable")?;
             let at = part.at;
-            let sstable = decode(&mut part)?;
+            let sstable = decode_sstable(&mut part, !is_keyless)?;
             part.end("the end of the part")?;
             if version == PLAIN_VERSION && sstable.level > 0 {
                 let found = sstable.level;
-                return Err(SnapshotBodyError::Newer { offset: at, what: "level", found });
+                return Err(EditFault::Newer { offset: at, what: "level", found });
             }
             let cleared_to = if version == PLAIN_VERSION { 0 } else { input.seq()?.0 };
-            sstables.push(TableMeta { cleared_to, ..sstable });
+            tables.push(TableMeta { cleared_to, ..sstable });
         }
         let mut range_deletes = Vec::new();
         if version > PLAIN_VERSION {
@@ -270,14 +241,8 @@ impl SnapshotBody {
         }
         input.end("the checksum after the last part")?;
 
-        let body = Self {
-            applied_index,
-            applied_term,
-            last_seq,
-            oldest_readable,
-            tables: sstables,
-            range_deletes,
-        };
+        let body =
+            Self { applied_index, applied_term, last_seq, oldest_readable, tables, range_deletes };
         if stream_bytes != body.stream_bytes() {
             return Err(bad(stream_at, "the sum of the sstables' lengths"));
         }

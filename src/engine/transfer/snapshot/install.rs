@@ -32,7 +32,6 @@ pub struct SnapshotFiles {
     destination: Destination,
     body: SnapshotBody,
     written: u64,
-    checked: Checked,
     /// Keeps the engine from removing the files.
     alive: Arc<()>,
     add_row: AddRow,
@@ -41,23 +40,17 @@ pub struct SnapshotFiles {
 /// Adds the next row under the reserved prefix to those that the owner gets after an install.
 pub type AddRow = fn(&mut InternalRows, (Vec<u8>, Bytes));
 
-/// The sstables that are complete, checked, and durable, with their local file numbers and keys.
-type Checked = Arc<Mutex<Vec<TableMeta>>>;
-
-/// Where the files are.
+/// The files, which the jobs of one snapshot share.
 #[derive(Clone)]
 struct Destination {
     dir: TableDir,
     /// The local file number of the first sstable.
     first_number: u64,
+    /// The sstables that are complete, checked, and durable, with their local numbers and keys.
+    checked: Arc<Mutex<Vec<TableMeta>>>,
 }
 
 impl Destination {
-    /// The description of a sent sstable, with its local file number.
-    fn meta(&self, sstable: usize, sent: &TableMeta) -> TableMeta {
-        TableMeta { number: self.first_number + sstable as u64, ..sent.clone() }
-    }
-
     fn path(&self, sstable: usize) -> PathBuf {
         self.dir.file(self.first_number + sstable as u64)
     }
@@ -88,16 +81,10 @@ impl SnapshotFiles {
         check_newer(&cx.memtables, &body)?;
 
         let numbers = cx.versions.take_numbers(body.tables.len() as u64);
-        let destination = Destination { dir: cx.dir.clone(), first_number: numbers.start };
+        let (dir, first_number) = (cx.dir.clone(), numbers.start);
+        let destination = Destination { dir, first_number, checked: Arc::default() };
         let alive = cx.unused.guard(numbers);
-        Ok(Self {
-            destination,
-            body,
-            written: 0,
-            checked: Arc::default(),
-            alive,
-            add_row: Vec::push,
-        })
+        Ok(Self { destination, body, written: 0, alive, add_row: Vec::push })
     }
 
     /// The description of the snapshot.
@@ -117,7 +104,6 @@ impl SnapshotFiles {
     /// stream, fails.
     pub fn write(&mut self, offset: u64, data: Bytes) -> WriteJob {
         let destination = self.destination.clone();
-        let checked = Arc::clone(&self.checked);
         let total = self.body.stream_bytes();
         let left = total - self.written;
         if offset != self.written || data.len() as u64 > left {
@@ -127,7 +113,7 @@ impl SnapshotFiles {
                 data.len(),
                 self.written
             );
-            return WriteJob { destination, checked, pieces: Vec::new(), fault: Some(fault) };
+            return WriteJob { destination, pieces: Err(fault) };
         }
         self.written += data.len() as u64;
         let mut start = 0;
@@ -140,7 +126,8 @@ impl SnapshotFiles {
                 let data = data.slice((from - offset) as usize..(to - offset) as usize);
                 let steps = |at: u64| (at - start) / SNAPSHOT_SYNC_BYTES;
                 let then = if to == end {
-                    AfterWrite::Check(Box::new(self.destination.meta(sstable, meta)))
+                    let number = destination.first_number + sstable as u64;
+                    AfterWrite::Check(Box::new(TableMeta { number, ..meta.clone() }))
                 } else if steps(from) < steps(to) {
                     AfterWrite::Sync
                 } else {
@@ -150,7 +137,7 @@ impl SnapshotFiles {
             }
             start = end;
         }
-        WriteJob { destination, checked, pieces, fault: None }
+        WriteJob { destination, pieces: Ok(pieces) }
     }
 
     /// Lets the owner condense the rows while they are read, if they would not fit in memory.
@@ -161,7 +148,7 @@ impl SnapshotFiles {
 
     /// Stages the files, which were checked as they came. Blocks on the disk.
     fn stage(self) -> Result<Box<Staged>, InstallFault> {
-        let Self { destination, body, written, checked, alive, add_row } = self;
+        let Self { destination, body, written, alive, add_row } = self;
 
         // 1. Make every check before the first rename, so that a refused snapshot leaves only
         //    temporary files.
@@ -171,7 +158,7 @@ impl SnapshotFiles {
                 format!("the stream is not complete: {written} of {total} bytes have arrived");
             return Err(InstallFault::Refused(fault));
         }
-        let metas = std::mem::take(&mut *checked.lock().unwrap_or_else(PoisonError::into_inner));
+        let metas = destination.checked.lock().unwrap_or_else(PoisonError::into_inner).split_off(0);
         let found = metas.len();
         let of = body.tables.len();
         if found != of {
@@ -223,22 +210,18 @@ enum AfterWrite {
 /// Writes a piece of the stream; pure, for [`Lane::Maintenance`].
 pub struct WriteJob {
     destination: Destination,
-    checked: Checked,
-    pieces: Vec<Piece>,
-    fault: Option<String>,
+    pieces: Result<Vec<Piece>, String>,
 }
 
 impl WriteJob {
     /// Writes the chunk, with periodic syncs, and checks and syncs each sstable that it completes.
     /// Blocks on the disk. After an error the snapshot is unusable, but nothing else has changed.
     pub fn run(self) -> Result<(), InstallFault> {
-        if let Some(fault) = self.fault {
-            return Err(InstallFault::Refused(fault));
-        }
-        for Piece { sstable, at, data, then } in self.pieces {
+        let Destination { dir, checked, .. } = &self.destination;
+        for Piece { sstable, at, data, then } in self.pieces.map_err(InstallFault::Refused)? {
             let path = tmp(&self.destination.path(sstable));
             let mode = if at == 0 { OpenMode::CreateNew } else { OpenMode::ReadWrite };
-            let file = self.destination.dir.disk.open(&path, mode).map_err(EngineError::from)?;
+            let file = dir.disk.open(&path, mode).map_err(EngineError::from)?;
             file.write_at(at, &data).map_err(EngineError::from)?;
             match then {
                 AfterWrite::Nothing => {}
@@ -246,7 +229,7 @@ impl WriteJob {
                 AfterWrite::Sync => file.sync_data().map_err(EngineError::from)?,
                 AfterWrite::Check(meta) => {
                     let meta = check_sstable(file, *meta)?;
-                    self.checked.lock().unwrap_or_else(PoisonError::into_inner).push(meta);
+                    checked.lock().unwrap_or_else(PoisonError::into_inner).push(meta);
                 }
             }
         }
