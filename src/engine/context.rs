@@ -132,7 +132,6 @@ impl Context {
         Ok(())
     }
 
-    /// Asserts the invariants between memory and the manifest.
     pub fn debug_check(&self) {
         let durable = self.versions.durable();
         debug_assert!(durable.applied.0 <= self.memtables.applied().0);

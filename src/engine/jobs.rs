@@ -14,7 +14,6 @@ use beachdb_env::{Completion, Env, JobOutput, Lane};
 use beachdb_wal::WalError;
 use std::sync::{Arc, OnceLock};
 
-/// The result of a job.
 pub(crate) enum Output {
     Built(Result<Built, EngineError>),
     Written(Written),

@@ -46,7 +46,7 @@
 //! | [`manifest`] | the durable set of sstables, its edits, and opening a directory |
 //! | `transfer` | snapshots for other replicas, checkpoints, and imports |
 //! | `space` | the history, estimates of garbage, and the removal of files |
-//! | [`range_delete`] | range deletes: what they hide, and when they are forgotten |
+//! | `range_delete` | range deletes: what they hide, and when they are forgotten |
 //! | `scrub` | verifies every block while the database is in use |
 //! | `options` | the directory, the sizes, and the sstable format |
 //! | [`db`] | [`Db`]: the engine as a library, with its own log |
@@ -64,7 +64,7 @@
 //! - Only rows under the reserved prefix can have several versions with one sequence number
 //!   ([`Engine::number_keys_only`]). Each of them is in a different memtable or sstable.
 //! - All data in sstables is older than all data in frozen memtables, which is older than all data
-//!   in the active memtable. Sstables are ordered as [`manifest::version`] describes. So the first
+//!   in the active memtable. Sstables are ordered as `manifest::version` describes. So the first
 //!   version found is the newest.
 //! - A read at a sequence number returns exactly the versions at or before it, or `SnapshotTooOld`.
 //! - `apply` never refuses an entry; [`Engine::write_state`] tells the owner when to stop accepting
@@ -83,8 +83,7 @@ pub mod manifest;
 #[doc(hidden)]
 pub mod memtable;
 mod options;
-#[doc(hidden)]
-pub mod range_delete;
+mod range_delete;
 mod read;
 mod scrub;
 mod space;

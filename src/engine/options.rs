@@ -66,7 +66,6 @@ impl EngineOptions {
     }
 }
 
-/// How a job builds its sstables.
 #[derive(Debug)]
 pub(crate) struct TableFormat {
     pub options: BuildOptions,

@@ -49,14 +49,12 @@ pub struct Scrub {
     report: ScrubReport,
 }
 
-/// An sstable to be checked.
 struct PendingSstable {
     meta: TableMeta,
     /// `None` if the directory is not in use.
     hold: Option<Weak<Hold>>,
 }
 
-/// The sstable that is being checked.
 struct Current {
     sstable: Table,
     verification: Verification,
@@ -65,7 +63,6 @@ struct Current {
 }
 
 impl Scrub {
-    /// The verification of a running engine.
     pub(super) fn of_engine(cx: &Context, log: Option<(LogKind, PathBuf)>) -> Self {
         let sstables = cx.versions.current().tables();
         let wanted =

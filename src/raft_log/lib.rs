@@ -93,7 +93,6 @@ const SPARE_RETRY_NS: u64 = 1_000_000_000;
 /// done so.
 const COMMIT_RECORD_DELAY_NS: u64 = 100_000_000;
 
-/// The offset of the payload in a record.
 const PAYLOAD: u64 = RECORD_HEADER_BYTES as u64;
 /// The advice in the error about an impossible index, term, or membership.
 const IMPOSSIBLE_ADVICE: &str = "BeachDB never writes such a record; keep the file, inspect it with wal_dump, and \
@@ -130,10 +129,8 @@ pub struct RaftLog {
     /// The newest entries, without gaps, up to the last one. An entry is evicted only after it is
     /// durable and applied.
     tail: VecDeque<Entry>,
-    /// The sum of the payload lengths in `tail`.
     tail_bytes: usize,
     max_tail_bytes: usize,
-    /// The last entry that the owner has applied.
     applied: LogIndex,
     committed: Committed,
     /// The append that contains the newest commit record.
@@ -146,7 +143,6 @@ pub struct RaftLog {
     unfinished: VecDeque<(IoId, AppendId)>,
     /// The job in the log lane. The next group waits for its completion.
     in_flight: Option<InFlight>,
-    /// The maintenance jobs that have not completed.
     maintenance: BTreeSet<JobId>,
     /// A baseline whose segments are not released yet, and the append that records it.
     release: Option<(LogIndex, AppendId)>,
@@ -175,7 +171,6 @@ enum JobKind {
     Closing,
 }
 
-/// The result of a job.
 enum Output {
     Group(GroupDone),
     /// Nothing had to be written to close the log.

@@ -112,7 +112,6 @@ impl Shape {
         }
     }
 
-    /// Records that the next position follows a truncation.
     pub fn note_truncation(&mut self) {
         self.truncated = true;
     }

@@ -65,7 +65,6 @@ impl BlockWriter {
         Self { interval, since_restart: 0, restarts: Vec::new(), start: None }
     }
 
-    /// Whether the open block has entries.
     pub(super) fn is_empty(&self) -> bool {
         self.start.is_none()
     }
@@ -193,7 +192,6 @@ impl Block {
         self.restarts as usize
     }
 
-    /// Where the entries end.
     pub(super) const fn entries_end(&self) -> usize {
         self.entries_end as usize
     }
@@ -217,7 +215,6 @@ impl Block {
         Self { payload, part_of: len, ..*self }
     }
 
-    /// Bytes of its payload.
     pub(super) const fn payload_bytes(&self) -> usize {
         self.payload.len()
     }
@@ -241,7 +238,6 @@ impl Block {
         &self.payload[range]
     }
 
-    /// The position of restart point `i`.
     pub(super) fn restart(&self, i: usize) -> usize {
         debug_assert!(i < self.restarts());
         if let Some(&near) = self.near.get(i)
@@ -254,7 +250,6 @@ impl Block {
         u32::from_be_bytes(bytes) as usize
     }
 
-    /// Decodes the entry at `pos`.
     #[inline]
     pub(super) fn entry_at(&self, pos: usize) -> Result<Entry<'_>, Fault> {
         let entries = &self.payload[..self.entries_end()];
@@ -598,7 +593,6 @@ impl Cursor {
         Ok(())
     }
 
-    /// Steps to the last entry.
     pub(super) fn last(&mut self) -> Result<(), Fault> {
         self.forget(self.block.restart(self.block.restarts() - 1));
         while self.advance()? {}
@@ -610,7 +604,6 @@ impl Cursor {
         (&self.key, self.at.trailer)
     }
 
-    /// The head of the user key.
     #[inline]
     pub(super) const fn head(&self) -> Head {
         self.head
@@ -625,13 +618,11 @@ impl Cursor {
         self.block.value(self.at.value.clone())
     }
 
-    /// See [`Entry::is_reference`].
     #[inline]
     pub(super) const fn is_reference(&self) -> bool {
         self.at.is_reference
     }
 
-    /// The position of the value in the payload.
     pub(super) fn value_range(&self) -> Range<usize> {
         self.at.value.clone()
     }

@@ -47,9 +47,7 @@ pub(crate) const WRITE_CHUNK_BYTES: usize = 1 << 20;
 /// One call writes at most this much. Linux fills the page cache in pieces as large as a write, and
 /// lets no other thread onto the core meanwhile.
 const WRITE_CALL_BYTES: usize = 128 << 10;
-/// Default payload size of data blocks.
 pub(crate) const DEFAULT_BLOCK_BYTES: usize = 4096;
-/// Default number of entries between restart points.
 pub(crate) const DEFAULT_RESTART_INTERVAL: usize = 16;
 /// Bounds of [`BuildOptions::block_bytes`].
 pub const BLOCK_BYTES_RANGE: std::ops::RangeInclusive<usize> = 64..=1 << 20;
@@ -89,7 +87,6 @@ pub struct TableSummary {
     pub properties: Properties,
 }
 
-/// The parts that only a dense sstable has.
 struct Dense {
     values: ValueWriter,
     sequences: SequenceWriter,
@@ -114,7 +111,6 @@ pub struct TableBuilder {
     present: SectionWriter,
     /// The data blocks for superseded versions.
     past: SectionWriter,
-    /// Whether superseded versions go to `past`.
     has_sections: bool,
     dense: Option<Dense>,
     last_trailer: u64,
@@ -122,7 +118,6 @@ pub struct TableBuilder {
     key_hashes: Vec<u64>,
     properties: Properties,
     has_versioned: bool,
-    /// Whether an earlier call failed.
     poisoned: bool,
 }
 

@@ -67,7 +67,6 @@ const SHARDS_MAX: u64 = 16;
 const SHRINK_STEP_BYTES: u64 = 16 << 20;
 /// Enough ghosts for 16 GiB of blocks. They are allocated up front, and the capacity has no limit.
 const GHOSTS_MAX: u64 = 1 << 22;
-/// Most uses that an entry is credited for.
 const USES_MAX: u8 = 3;
 /// Once [`Shard::unused`] reaches this, most new blocks are not admitted.
 const UNUSED_MIN: u32 = 64;
@@ -384,7 +383,6 @@ impl Shard {
         (hash >> 32) as u32
     }
 
-    /// The slot of a block.
     #[inline]
     fn find(&self, hash: u64, number: u64, offset: u64) -> Option<u32> {
         let mask = self.table.len() - 1;
@@ -404,7 +402,6 @@ impl Shard {
         }
     }
 
-    /// The place of this hash among the ghosts.
     fn ghost(&mut self, hash: u64) -> &mut u32 {
         let at = hash as usize & (self.ghosts.len() - 1);
         &mut self.ghosts[at]
@@ -470,7 +467,6 @@ impl Shard {
         }
     }
 
-    /// Evicts until `more` bytes fit.
     fn evict_for(&mut self, more: usize) {
         while self.small_bytes + self.main_bytes + more > self.capacity {
             if self.small_bytes * 10 > self.capacity || self.main.is_empty() {

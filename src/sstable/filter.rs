@@ -31,14 +31,12 @@ use bytes::Bytes;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// The filter id of an sstable without a filter.
 pub(crate) const FILTER_NONE: u8 = 0;
 /// The id of [`BloomFilter`].
 pub const FILTER_BLOOM: u8 = 1;
 /// The seed of every bloom filter, two SipHash keys. The halves must differ: equal ones make
 /// `h0 = h1` and quadruple the false positives (measured, 0.82 % to 3.3 %).
 pub const BLOOM_SEED: [u8; 32] = *b"BeachDB bloom #0beachdb BLOOM #1";
-/// Bytes before the bitmap.
 pub(crate) const BLOOM_HEADER_BYTES: usize = 24;
 /// The maximum number of probes per lookup. More are not worth their cost.
 pub(crate) const MAX_PROBES: u32 = 30;

@@ -29,12 +29,10 @@ pub const FILE_HEADER_BYTES: usize = 16;
 pub const BLOCK_HEADER_BYTES: usize = 12;
 /// Bytes at the end of the file.
 pub const FOOTER_BYTES: usize = 64;
-/// The position of the format version in the footer.
 pub(super) const VERSION_AT: usize = 48;
 /// The smallest length an sstable can have, for a quick answer about short files.
 pub(crate) const MIN_FILE_BYTES: u64 =
     (FILE_HEADER_BYTES + FOOTER_BYTES + 3 * BLOCK_HEADER_BYTES) as u64;
-/// The compression id of blocks stored as they are.
 pub(crate) const COMPRESSION_NONE: u8 = 0;
 /// The compression id of LZ4 blocks: the length before compression (4 bytes), then what LZ4 made of
 /// the payload.
@@ -171,7 +169,6 @@ impl BlockHandle {
     }
 }
 
-/// The file header.
 #[must_use]
 pub(crate) fn file_header() -> [u8; FILE_HEADER_BYTES] {
     let mut header = [0; FILE_HEADER_BYTES];
@@ -567,7 +564,6 @@ impl Properties {
         Ok(out)
     }
 
-    /// Checks that the properties are consistent with each other.
     fn check(&self, offset: u64) -> Result<(), Fault> {
         let claims = [
             ("entries above 0", self.entries > 0),

@@ -41,7 +41,6 @@ pub enum Pages {
     Large,
 }
 
-/// An allocator of memory for cached blocks.
 #[derive(Debug, Default)]
 pub(super) struct Frames(Mutex<Chunks>);
 
@@ -67,7 +66,6 @@ struct Chunk {
 // SAFETY: the memory belongs to the chunk; frames of it are written before they are shared.
 unsafe impl Send for Chunk {}
 
-/// A claimed frame.
 struct Frame {
     frames: Arc<Frames>,
     chunk: usize,
@@ -79,7 +77,6 @@ struct Frame {
 // SAFETY: the frame is this value's until it is dropped, and only read.
 unsafe impl Send for Frame {}
 
-/// Whether a payload of `len` bytes gets a frame.
 const fn is_framed(len: usize) -> bool {
     FRAME_BYTES / 2 <= len && len <= FRAME_BYTES
 }
@@ -132,7 +129,6 @@ impl Drop for Frame {
 }
 
 impl Chunks {
-    /// Takes the lowest free frame.
     fn claim(&mut self) -> (usize, usize, NonNull<u8>) {
         let is_full = |chunk: &Option<Chunk>| chunk.as_ref().is_some_and(|c| c.count == FRAMES);
         while self.chunks.get(self.first_free).is_some_and(is_full) {

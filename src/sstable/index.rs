@@ -174,7 +174,6 @@ impl Index {
         Ok(Self { block, places: places.into(), totals: totals.into(), puts: puts.into(), trees })
     }
 
-    /// The data blocks of a section.
     #[inline]
     pub(super) const fn blocks(&self, section: Section) -> Range<usize> {
         let Range { start, end } = self.trees[section as usize].blocks;
@@ -186,7 +185,6 @@ impl Index {
         Some(self.puts.get(blocks.end)? - self.puts[blocks.start])
     }
 
-    /// Data blocks.
     pub(super) const fn len(&self) -> usize {
         self.places.len()
     }
@@ -196,7 +194,6 @@ impl Index {
         &self.block
     }
 
-    /// Bytes in memory.
     pub(super) fn memory_bytes(&self) -> usize {
         let trees: usize = self.trees.iter().map(Tree::memory_bytes).sum();
         let sums = size_of_val(&*self.totals) + size_of_val(&*self.puts);

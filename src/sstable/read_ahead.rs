@@ -14,7 +14,6 @@ use super::format::{BLOCK_HEADER_BYTES, BlockHandle};
 use beachdb_env::{File, IoResult};
 use bytes::{Bytes, BytesMut};
 
-/// The first read of a walk.
 const FIRST_BYTES: usize = 16 << 10;
 /// The largest read. On the reference machine, a call takes 0.5 us and copying 64 KiB about 30 us,
 /// so larger reads would save nothing.
@@ -52,7 +51,6 @@ impl ReadAhead {
         self.walked = 0;
     }
 
-    /// Whether this walk is a long one by now.
     pub const fn is_long(&self) -> bool {
         Self::is_long_after(self.walked)
     }
@@ -93,7 +91,6 @@ impl ReadAhead {
         self.place(handle.offset).is_some_and(|start| start + len <= self.window.len())
     }
 
-    /// Where in the window `offset` is.
     fn place(&self, offset: u64) -> Option<usize> {
         let place = usize::try_from(offset.checked_sub(self.at)?).ok()?;
         (place < self.window.len()).then_some(place)

@@ -34,17 +34,14 @@ pub(super) enum Section {
     Past,
 }
 
-/// What the index stores about a data block.
 #[derive(Default)]
 pub(super) struct BlockSummary {
     pub separator: (Vec<u8>, u64),
     pub handle: BlockHandle,
-    /// The bytes of the values to which it refers.
     pub referred_bytes: usize,
     pub puts: u64,
 }
 
-/// Builds the data blocks of one section.
 #[derive(Default)]
 pub(super) struct SectionWriter {
     block_bytes: usize,
@@ -54,7 +51,6 @@ pub(super) struct SectionWriter {
     /// The end of each finished block in `run`, and how it is stored.
     waiting: Vec<(usize, u8)>,
     finished: Vec<BlockSummary>,
-    /// The bytes of their separators.
     separator_bytes: usize,
     open: BlockSummary,
     writer: BlockWriter,

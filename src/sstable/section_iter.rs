@@ -76,7 +76,6 @@ impl SectionIter {
         Self { is_lazy: self.is_lazy, value_fetch: self.value_fetch, ..past }
     }
 
-    /// Whether it is at a version of `user_key`.
     #[inline]
     pub fn is_at(&self, user_key: &[u8]) -> bool {
         self.valid && self.key().0 == user_key

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Reads the pairs of one sequence block.
 pub(super) struct Pairs {
     payload: Bytes,
     at: usize,

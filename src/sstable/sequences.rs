@@ -18,7 +18,6 @@ use super::format::{self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, COMPRESSIO
 use super::section::Section;
 use beachdb_base::varint;
 
-/// The longest encoding of a pair.
 const MAX_PAIR_BYTES: usize = 15;
 
 /// Marks the number of a block within the past, until the size of the present is known.

@@ -31,7 +31,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use value_reader::ValueReader;
 
-/// Most bytes that [`Table::prefetch`] reads.
 const MAX_PREFETCH_BYTES: u64 = 64 << 10;
 
 /// Blocks that are read together to warm the cache. So many of the usual size fit into one read of

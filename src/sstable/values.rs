@@ -32,10 +32,8 @@ const fn block_limit(block_bytes: u64, compression: Compression) -> u64 {
     if matches!(compression, Compression::None) { block_bytes / 4 } else { block_bytes }
 }
 
-/// The longest encoding of a [`Reference`].
 pub(super) const MAX_REFERENCE_BYTES: usize = 18;
 
-/// Where the value of an entry is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Reference {
     /// The offset of the value block in the file.
@@ -69,7 +67,6 @@ impl Reference {
         (a + b + c == bytes.len() && fits).then_some(Self { block, start, len })
     }
 
-    /// The value's part of the payload.
     pub const fn range(self) -> Range<usize> {
         self.start as usize..self.start as usize + self.len as usize
     }
@@ -102,7 +99,6 @@ impl Reference {
     }
 }
 
-/// Writes value blocks into the builder's output buffer.
 pub(super) struct ValueWriter {
     block_bytes: usize,
     compression: Compression,
@@ -140,7 +136,6 @@ impl ValueWriter {
         Reference { block: base + header as u64, start, len: stored.len() as u32 }
     }
 
-    /// Ends the open block, if there is one.
     pub fn finish(&mut self, out: &mut Vec<u8>, base: u64) {
         let Some(start) = self.open.take() else { return };
         let stored = format::compress_block(out, start, self.compression, &mut self.scratch);

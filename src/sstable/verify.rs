@@ -98,7 +98,6 @@ impl Verification {
         std::mem::take(&mut self.dense).finish(table).map(|()| true)
     }
 
-    /// Checks data block `next_block`.
     fn check_block(&mut self, table: &Table) -> Result<(), TableError> {
         let i = self.next_block;
         let index_fault = |expected: String, found: String| {

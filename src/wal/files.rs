@@ -4,13 +4,11 @@ use super::{Options, WalError};
 use beachdb_env::{Disk, File, IoError, IoResult};
 use std::path::{Path, PathBuf};
 
-/// A failed I/O operation.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub error: IoError,
     /// Whether the operation may be retried once the disk has space.
     pub retryable: bool,
-    /// Whether the failed operation was a sync.
     pub sync: bool,
 }
 
@@ -84,7 +82,6 @@ pub(super) fn discard(disk: &dyn Disk, path: &Path) {
 /// The name of the file that sets space aside for a full disk.
 pub(super) const RESERVE_NAME: &str = "reserve";
 
-/// Frees the space of the reserve.
 pub(super) fn free_reserve(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
     match disk.remove(&dir.join(RESERVE_NAME)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Failure::of_write(error)),

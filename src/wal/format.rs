@@ -58,7 +58,6 @@ impl LogKind {
         }
     }
 
-    /// The kind with this magic.
     #[must_use]
     pub(crate) fn from_magic(magic: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.magic() == magic)

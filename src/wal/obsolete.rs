@@ -70,7 +70,6 @@ pub fn newest_state(
     Ok(None)
 }
 
-/// Opens a segment, unless its header is damaged.
 fn open_if_valid(
     disk: &dyn Disk,
     kind: LogKind,

@@ -14,7 +14,6 @@ use beachdb_env::{Disk, File, IoError, IoResult, OpenMode};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes read at a time.
 const WINDOW_BYTES: usize = 256 << 10;
 /// File systems allocate space in blocks of this size.
 const BLOCK_BYTES: u64 = 4 << 10;
@@ -402,7 +401,6 @@ impl SegmentWriter {
     }
 }
 
-/// An empty group: its header, unsealed.
 pub(super) fn new_group() -> Vec<u8> {
     let mut group = Vec::new();
     format::put_record(&mut group, RecordKind::Group, 0, 0, &[]);

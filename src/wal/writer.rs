@@ -76,7 +76,6 @@ pub struct Writer {
     pub(super) options: Options,
     /// Oldest first, and never empty. The last one is written to.
     pub(super) segments: VecDeque<Segment>,
-    /// The file of the last segment.
     pub(super) file: Arc<dyn File>,
     /// The position of the next group, in the last segment.
     pub(super) written_to: LogPos,
@@ -84,7 +83,6 @@ pub struct Writer {
     pub(super) durable_to: LogPos,
     /// Whether a watermark in the log covers everything that is durable.
     watermarked: bool,
-    /// Whether a close must still record the clean end.
     owes_clean_end: bool,
     /// Greater than the id of every segment, even of one whose creation failed.
     next_segment: u64,
@@ -150,12 +148,10 @@ impl fmt::Debug for Writer {
     }
 }
 
-/// Records that are written and synced together.
 #[derive(Default)]
 pub(super) struct Group {
     /// The group header and the records, unsealed until the job runs.
     pub bytes: Vec<u8>,
-    /// The id of the last record.
     last: AppendId,
     max_data: Option<u64>,
     /// The writer's `next_index` after this group, if the group changes it.
@@ -200,7 +196,6 @@ impl Group {
         Box::new(Self { bytes: new_group(), ..Self::default() })
     }
 
-    /// Whether the group has only its header.
     fn is_empty(&self) -> bool {
         self.bytes.len() == RECORD_HEADER_BYTES
     }
@@ -463,7 +458,6 @@ impl Writer {
         self.newest_file_bytes().min(self.options.segment_bytes).div_ceil(2)
     }
 
-    /// Plans the switch to a new segment.
     fn rotation(&mut self) -> Rotation {
         // Ids are never used twice, not even that of an attempt that failed.
         let id = self.next_segment;

@@ -68,7 +68,6 @@ impl Credit {
         self.tombstones.saturating_mul(BYTES_PER_TOMBSTONE) >= cost
     }
 
-    /// Whether the ranges overlap or touch.
     fn meets(&self, other: &Self) -> bool {
         let reaches = |a: &Self, b: &Self| a.end.as_ref().is_none_or(|end| *end >= b.start);
         reaches(self, other) && reaches(other, self)
@@ -120,7 +119,6 @@ impl Garbage {
     }
 }
 
-/// Takes the report of one scan.
 #[derive(Debug)]
 pub(crate) struct GarbageSink {
     garbage: Garbage,

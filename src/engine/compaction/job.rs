@@ -53,11 +53,9 @@ pub(crate) struct Progress {
     pub merged_bytes: AtomicU64,
     /// How many file numbers the job used, even if it failed. Each may have left a file behind.
     pub numbers_used: AtomicU64,
-    /// Set by the owner to cancel the compaction.
     pub cancelled: AtomicBool,
 }
 
-/// The input of a compaction.
 pub(crate) struct CompactJob {
     pub dir: TableDir,
     pub build: TableFormat,
@@ -70,14 +68,12 @@ pub(crate) struct CompactJob {
     pub deletes: Arc<RangeDeletes>,
     /// Foreign keys are omitted.
     pub owned: Option<OwnedKeys>,
-    /// File numbers for its outputs.
     pub numbers: Range<u64>,
     pub table_bytes: u64,
     /// The most memory for the indexes of level 0, whose sstables are all open during the merge.
     pub index_bytes: u64,
     /// The space that must remain free in addition to its outputs.
     pub headroom_bytes: u64,
-    /// The expected size of its outputs.
     pub output_bytes: u64,
     /// Sorted runs of sstables that are newer than the inputs. Versions that they hide are omitted.
     pub newer: Vec<Tables>,
@@ -109,12 +105,7 @@ pub(crate) enum Fault {
     /// An input cannot be read.
     Input(EngineError),
     /// The outputs might not fit on the disk, or did not: nothing is left of them.
-    NoSpace {
-        /// Bytes that may be needed.
-        needed: u64,
-        /// Bytes that are free.
-        free: u64,
-    },
+    NoSpace { needed: u64, free: u64 },
     /// An output cannot be written.
     Output(EngineError),
     /// The owner cancelled the compaction.
@@ -217,7 +208,6 @@ impl CompactJob {
     }
 }
 
-/// The size of the merge's current version.
 fn entry_bytes(merge: &Merge<'_>) -> u64 {
     (merge.key().map_or(0, |(key, _)| key.len()) + 8 + merge.value_len()) as u64
 }
@@ -377,12 +367,10 @@ impl<'a> Grandparents<'a> {
     }
 }
 
-/// Writes the sstables.
 struct Outputs<'a> {
     job: &'a CompactJob,
     /// An output must end before each of these keys. The last one comes first.
     borders: Vec<Vec<u8>>,
-    /// The next file number.
     next: u64,
     open: Option<(u64, TableBuilder)>,
     done: Vec<TableMeta>,

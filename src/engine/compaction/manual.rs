@@ -13,7 +13,6 @@ use crate::manifest::version_set::VersionSet;
 use beachdb_base::LogIndex;
 use std::sync::Arc;
 
-/// A requested compaction of a range.
 pub(super) struct Manual {
     start: Vec<u8>,
     end: Option<Vec<u8>>,

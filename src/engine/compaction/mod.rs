@@ -11,7 +11,7 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | [`policy`] | what to compact next: levels, targets, scores, debt |
+//! | `policy` | what to compact next: levels, targets, scores, debt |
 //! | `job` | the merge |
 //! | `picker` | which task has the next turn, and what a failed one changes |
 //! | `manual` | the compaction of a range on request |
@@ -34,7 +34,7 @@
 //! - An sstable that cannot be read remains in its level, together with every sstable that must not
 //!   pass it. The log and the stats list it, and other compactions continue. A read error is
 //!   retried after a minute, damage after the next open.
-//! - If the disk has too little space for a compaction, a smaller one is selected ([`policy`],
+//! - If the disk has too little space for a compaction, a smaller one is selected (`policy`,
 //!   `reclaim`). If none fits, compaction waits as it does after the disk has filled up.
 //! - After a full disk, or if an output cannot be created or read back, the outputs are removed,
 //!   and the compaction is retried after 1 s, 2 s, … 64 s. Any other failed write, and any failed
@@ -48,16 +48,16 @@ pub(crate) mod gc;
 mod job;
 mod manual;
 mod picker;
-pub mod policy;
+pub(crate) mod policy;
 mod pressure;
 mod reclaim;
 mod yielding;
 
 pub(crate) use garbage::{Garbage, GarbageSink};
 pub(crate) use job::{CompactJob, Compacted, Fault, Progress};
-pub use picker::Avoided;
-pub(crate) use policy::Pick;
-pub use policy::{CompactionOptions, Reason, Shape};
+pub(crate) use picker::Avoided;
+pub use policy::{CompactionOptions, Reason};
+pub(crate) use policy::{Pick, Shape};
 pub use pressure::{MAX_WRITE_STALL_NS, Pressure, StallReason};
 pub(crate) use reclaim::Measurement;
 
@@ -132,7 +132,6 @@ impl Compaction {
         Self { stage: Stage::Idle, picker: Picker::new(cx), traffic: Traffic::default() }
     }
 
-    /// Whether a job is under way.
     pub const fn is_working(&self) -> bool {
         matches!(self.stage, Stage::Running(..) | Stage::Installing(..))
     }
@@ -237,12 +236,10 @@ impl Compaction {
         Stage::Running(Box::new(running))
     }
 
-    /// Whether the compaction has only to be installed.
     pub const fn is_built(&self) -> bool {
         matches!(self.stage, Stage::Built(_))
     }
 
-    /// Whether the compaction's job has the manifest.
     pub const fn is_installing(&self) -> bool {
         matches!(self.stage, Stage::Installing(_))
     }
@@ -277,7 +274,6 @@ impl Compaction {
         Ok(())
     }
 
-    /// Takes the result of a measurement.
     pub fn measured(
         &mut self,
         cx: &mut Context,
@@ -410,7 +406,6 @@ impl Compaction {
         Ok(true)
     }
 
-    /// Retries the step that a full disk has stopped.
     pub fn retry(&mut self, cx: &mut Context) {
         match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Waiting(_, Some(ready)) => {
@@ -422,14 +417,12 @@ impl Compaction {
         }
     }
 
-    /// Asks a running job to end.
     pub fn cancel(&self) {
         if let Stage::Running(running) = &self.stage {
             running.progress.0.cancelled.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Ends all compactions after a final failure.
     pub fn fail(&mut self) {
         self.cancel();
         self.stage = Stage::Failed;

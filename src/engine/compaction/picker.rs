@@ -23,23 +23,19 @@ const QUIET_NS: u64 = 1_000_000_000;
 /// The least disk space that a file takes.
 const BLOCK_BYTES: u64 = 4_096;
 
-/// An sstable that is excluded from compaction.
 #[derive(Clone, Debug)]
 pub struct Avoided {
     /// The end of the exclusion; `None` = the next open.
     until: Option<Nanos>,
-    /// The reason, as text.
     pub why: String,
 }
 
 /// The state that the choice of the next compaction depends on.
 pub(crate) struct Picker {
-    /// The shape of the present version.
     shape: Shape,
     /// The sstables that are excluded from compaction, by file number.
     avoided: BTreeMap<u64, Avoided>,
     manual: Option<Manual>,
-    /// The last pick was one for `manual`.
     manual_was_last: bool,
     /// There was nothing to pick, and nothing has changed since.
     pub(super) settled: bool,
@@ -51,7 +47,6 @@ pub(crate) struct Picker {
     is_short: bool,
     reclaim: Reclaim,
     pub census: Census,
-    /// The last task was one of `reclaim`.
     reclaim_was_last: bool,
     writers: Writers,
     /// The sstables of level 0 and the debt that do not delay writers: they existed at the start,
@@ -65,7 +60,6 @@ struct Writers {
     last_seq: SequenceNumber,
     /// When `last_seq` was first seen.
     since: Nanos,
-    /// Whether `last_seq` has not changed for [`QUIET_NS`].
     quiet: bool,
 }
 
@@ -126,7 +120,6 @@ impl Picker {
         }
     }
 
-    /// Requests the compaction of all applied data in `start..end`.
     pub fn request(&mut self, cx: &Context, start: &[u8], end: Option<&[u8]>) {
         self.manual = Some(Manual::new(start, end, cx.memtables.applied().0, self.manual.take()));
         self.settled = false;
@@ -390,7 +383,6 @@ impl Picker {
         self.settled = false;
     }
 
-    /// Excludes the inputs of `pick` until the next open.
     pub fn exclude(&mut self, pick: &Pick, why: &str) {
         for sstable in pick.inputs() {
             self.avoided.insert(sstable.meta.number, Avoided { until: None, why: why.to_owned() });

@@ -76,7 +76,6 @@ use std::sync::Arc;
 
 /// The ratio of a level's target size to that of the level above.
 pub const FAN_OUT: u64 = 10;
-/// The level at the bottom.
 pub const BOTTOM: u8 = MAX_LEVELS - 1;
 /// The most data, in sstables, that an output may overlap in the level below its own. More overlap
 /// would make the output's own compaction too large.
@@ -142,10 +141,8 @@ pub enum Reason {
     Manual,
 }
 
-/// A compaction to do.
 #[derive(Clone, Debug)]
 pub(crate) struct Pick {
-    /// Why the compaction was picked.
     pub reason: Reason,
     /// The level of `upper`.
     pub level: u8,
@@ -168,12 +165,10 @@ impl Pick {
         Self { reason, level, output: level, upper, lower: Vec::new(), moves: false, drops: false }
     }
 
-    /// All input sstables.
     pub fn inputs(&self) -> impl Iterator<Item = &Arc<LiveTable>> {
         self.upper.iter().chain(&self.lower)
     }
 
-    /// The total size of the inputs.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.inputs().map(|t| t.meta.bytes).sum()
@@ -189,17 +184,13 @@ impl Pick {
 /// The engine state from which the policy picks.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    /// The sstables.
     pub version: &'a Version,
-    /// Their sizes and targets.
     pub shape: &'a Shape,
-    /// The configured sizes.
     pub options: &'a CompactionOptions,
     /// Versions that are hidden at this sequence number may be dropped.
     pub horizon: SequenceNumber,
     /// The last sequence number in an sstable.
     pub last_seq: SequenceNumber,
-    /// The range deletes that are live.
     pub range_deletes: &'a RangeDeletes,
     /// Sstables that cannot be read, by number: they are left alone.
     pub avoided: &'a BTreeMap<u64, super::Avoided>,
@@ -209,12 +200,9 @@ pub struct View<'a> {
     pub quiet: bool,
 }
 
-/// One level as the policy sees it.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct LevelShape {
-    /// Sstables.
     pub tables: usize,
-    /// Their bytes.
     pub bytes: u64,
     /// The target size in bytes, or 0 if the level should be empty. Level 0 does not use it.
     pub target: u64,
@@ -222,10 +210,8 @@ pub struct LevelShape {
     pub score: f64,
 }
 
-/// All levels as the policy sees them.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Shape {
-    /// By level.
     pub levels: [LevelShape; MAX_LEVELS as usize],
     /// Where level 0 is compacted into.
     pub base: u8,
@@ -236,7 +222,6 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// The sizes, targets, scores, and debt of `version`.
     pub(crate) fn of(version: &Version, options: &CompactionOptions) -> Self {
         let mut shape = Self::default();
         for (number, level) in (0u8..).zip(&mut shape.levels) {
@@ -381,7 +366,6 @@ impl View<'_> {
         self.avoided.contains_key(&sstable.meta.number)
     }
 
-    /// The sstables of `level` that overlap `from..=to`.
     fn overlapping(&self, level: u8, from: &[u8], to: &[u8]) -> &[Arc<LiveTable>] {
         debug_assert!(level > 0, "level 0 is not sorted by key");
         let sstables = self.version.level(level);
@@ -389,7 +373,6 @@ impl View<'_> {
         &rest[..rest.partition_point(|t| t.meta.smallest_key.as_slice() <= to)]
     }
 
-    /// The sstables of `level` that overlap `sstable`.
     fn below(&self, sstable: &LiveTable, level: u8) -> &[Arc<LiveTable>] {
         self.overlapping(level, &sstable.meta.smallest_key, &sstable.meta.largest_key)
     }

@@ -45,7 +45,6 @@ pub(crate) struct Measurement {
     pub live_bytes: u64,
 }
 
-/// The next piece of work in the compaction lane.
 pub(super) enum Task {
     /// A compaction that may write as much as it reads.
     Compact(Pick),

@@ -40,7 +40,6 @@ use std::time::Duration;
 
 /// How long a stalled caller waits for a completion before it looks again.
 pub(super) const WAIT: Duration = Duration::from_millis(100);
-/// The retry delay that a refused writer receives.
 const BUSY_RETRY: Duration = Duration::from_millis(100);
 /// Shorter delays are added up and served later, because timers are not precise enough.
 const DELAY_NS_MIN: u64 = 1_000_000;
@@ -97,10 +96,8 @@ struct Waiting {
     sync: bool,
 }
 
-/// The result of one batch.
 type Outcome = Result<Applied, DbError>;
 
-/// Why a group was not written.
 #[derive(Clone, Debug)]
 enum Failure {
     NoSpace(String, Effect),
@@ -126,12 +123,10 @@ impl Failure {
         }
     }
 
-    /// The outcome for one batch of the failed group.
     fn outcome(&self) -> Outcome {
         Err(self.clone().into_error())
     }
 
-    /// The outcomes for all batches of the failed group.
     fn outcomes(&self, group: &[Waiting]) -> Vec<(u64, Outcome)> {
         group.iter().map(|waiting| (waiting.ticket, self.outcome())).collect()
     }
@@ -247,7 +242,6 @@ impl Drop for Lead<'_> {
 }
 
 impl Inner {
-    /// Waits for leadership.
     pub(super) fn lead(&self) -> Lead<'_> {
         let mut state = self.commit.lock();
         state.claims += 1;
@@ -356,7 +350,6 @@ impl Inner {
         Ok(())
     }
 
-    /// Writes everything into sstables.
     pub(super) fn flush(&self) -> Result<(), DbError> {
         self.check_open()?;
         let target = {
@@ -583,7 +576,6 @@ impl Lead<'_> {
         }
     }
 
-    /// Notes a failed log write.
     fn failed(&self, error: &WalError, effect: Effect) -> Failure {
         let mut state = self.inner.commit.lock();
         let text = error.to_string();

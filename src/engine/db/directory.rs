@@ -43,7 +43,6 @@ impl Directory {
         Some(format!("the directory {} {}", self.path.display(), self.fate))
     }
 
-    /// Why no write is accepted.
     pub fn refusal(&self) -> Option<String> {
         self.lost().or_else(|| {
             let segment = self.missing_segment.as_ref()?.display();

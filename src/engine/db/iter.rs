@@ -27,7 +27,6 @@ impl Snapshot {
         Self { inner: Arc::clone(inner), seq, pinned }
     }
 
-    /// Whether the snapshot can be read.
     fn check(&self) -> Result<(), DbError> {
         if self.pinned { self.inner.check_open() } else { Err(DbError::TooManySnapshots) }
     }
@@ -315,7 +314,6 @@ pub struct DbIter {
     place: Place,
 }
 
-/// Where the cursor of a [`DbIter`] is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
     Nowhere,

@@ -16,7 +16,6 @@ const NAME_PREFIX: &str = "WAL-v1-";
 const ADVICE: &str = "the log was removed, and acknowledged writes may be missing; if this \
     directory is a copy, copy it again; otherwise Db::open_accepting_loss keeps the remaining data";
 
-/// The markers of one database.
 pub(crate) struct LogMarker {
     engine_dir: PathBuf,
     /// Their segment ids, ascending. A copy in two passes may have several.

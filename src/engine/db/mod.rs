@@ -255,12 +255,10 @@ struct Inner {
     /// Whether the database may have started as a checkpoint of a node, which contains internal
     /// rows.
     may_have_internal_rows: bool,
-    /// Whether automatic compaction begins only with the first write.
     defers_compaction: bool,
     space: Mutex<Space>,
     directory: Mutex<Directory>,
     closed: AtomicBool,
-    /// The number of open snapshots.
     snapshots: AtomicUsize,
     /// Held while a checkpoint is made: two checkpoints with the same name would use the same
     /// directory.

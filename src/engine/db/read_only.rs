@@ -195,7 +195,6 @@ pub struct ReadOnlyIter<'a> {
     /// The remaining entries of the last ascending slice, and of the last descending one.
     slices: [std::vec::IntoIter<ScanEntry>; 2],
     backward: bool,
-    /// Whether a slice was read.
     begun: bool,
     done: bool,
 }
@@ -266,7 +265,6 @@ impl DoubleEndedIterator for ReadOnlyIter<'_> {
     }
 }
 
-/// Whether an sstable has been removed.
 fn is_gone(error: &EngineError) -> bool {
     matches!(error, EngineError::MissingTable { .. })
         || error.io().is_some_and(|e| e.kind() == std::io::ErrorKind::NotFound)

@@ -17,7 +17,6 @@ const MIN_BYTES: u64 = 64 << 10;
 /// one, a disk that never has that much free space would refuse all puts.
 const MAX_RESERVED_BYTES: u64 = 4 << 30;
 
-/// The sizes with which a database runs, in bytes.
 pub(super) struct Sizes {
     pub memtable: u64,
     pub table: u64,

@@ -41,7 +41,6 @@ impl Space {
         true
     }
 
-    /// Measures the free space now.
     pub fn measure(&mut self, env: &Env) {
         let was_low = self.reserve.is_low();
         match env.disk.free_bytes(&self.dir) {
@@ -63,7 +62,6 @@ impl Space {
         }
     }
 
-    /// The result of the last measurement.
     pub const fn free_bytes(&self) -> Option<u64> {
         self.reserve.free_bytes()
     }

@@ -19,7 +19,6 @@ const IDLE_PAUSE: Duration = Duration::from_millis(250);
 /// Catching up starts no further work after this time.
 const CATCH_UP_NS: u64 = 3_000_000_000;
 
-/// Starts the timer, if the environment has timers.
 pub(super) fn start_timer(inner: &Arc<Inner>) -> Option<Timer> {
     let db = Arc::clone(inner);
     let turn = move || {

@@ -33,7 +33,6 @@ const KEPT_SHARE: u64 = 10;
 /// in key order, so each would otherwise miss the CPU cache.
 const PREFETCH_DISTANCE: usize = 8;
 
-/// The input of an sstable build.
 pub(crate) struct BuildJob {
     pub dir: TableDir,
     pub number: u64,
@@ -52,12 +51,10 @@ pub(crate) struct BuildJob {
 pub(crate) struct Built {
     /// `None` if every version was dropped.
     pub sstable: Option<Arc<LiveTable>>,
-    /// The number of dropped versions.
     pub dropped: u64,
 }
 
 impl BuildJob {
-    /// Prepares the job that writes `frozen` to sstable `number`.
     pub fn new(cx: &Context, frozen: &Frozen, number: u64) -> Self {
         let horizon = cx.history.horizon(frozen.last_seq, cx.versions.durable());
         debug_assert!(horizon <= frozen.last_seq);

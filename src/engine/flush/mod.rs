@@ -80,7 +80,6 @@ impl Flush {
         matches!(self.0, Stage::Building(..))
     }
 
-    /// Whether the flush's job has the manifest.
     pub const fn is_installing(&self) -> bool {
         matches!(self.0, Stage::Installing(_))
     }
@@ -115,7 +114,6 @@ impl Flush {
         }
     }
 
-    /// Whether a flush should start.
     #[inline]
     pub fn is_due(&self, cx: &Context) -> bool {
         if !self.is_idle() {
@@ -201,7 +199,6 @@ impl Flush {
         Ok(())
     }
 
-    /// Takes the result of the flush's edit.
     pub fn written(
         &mut self,
         cx: &mut Context,
@@ -239,7 +236,6 @@ impl Flush {
         self.0 = Stage::Waiting(now.plus(RETRY_NS), install);
     }
 
-    /// Retries the step that a full disk has stopped.
     pub fn retry(&mut self, cx: &mut Context) {
         match std::mem::take(&mut self.0) {
             Stage::Waiting(_, Some(install)) => {

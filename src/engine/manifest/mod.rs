@@ -34,7 +34,7 @@
 //! |---|---|
 //! | [`edit`] | version edits and their encoding |
 //! | `state` | the durable state that results from all edits |
-//! | [`version`] | the set of live sstables, by levels |
+//! | `version` | the set of live sstables, by levels |
 //! | `version_set` | the present version, and the one edit that is being written |
 //! | `recovery` | opening a directory |
 //!
@@ -43,7 +43,7 @@
 pub mod edit;
 pub(crate) mod recovery;
 pub(crate) mod state;
-pub mod version;
+pub(crate) mod version;
 pub(crate) mod version_set;
 
 pub use state::State;

@@ -49,7 +49,6 @@ pub struct State {
     pub range_deletes: BTreeMap<u64, RangeDelete>,
     /// The remaining range deletes of each sequence number, in order. No list is empty.
     pub(crate) further_range_deletes: BTreeMap<u64, Vec<RangeDelete>>,
-    /// The sstables of each level below 0.
     pub(crate) sorted: [BTreeSet<ByFirstKey>; MAX_LEVELS as usize],
 }
 
@@ -203,7 +202,6 @@ impl State {
         Ok(())
     }
 
-    /// Adds the range deletes of one sequence number.
     fn add_range_deletes(
         &mut self,
         delete: &RangeDelete,

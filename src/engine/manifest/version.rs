@@ -37,7 +37,6 @@ use std::sync::{Arc, Weak};
 /// A live sstable. Its file is opened by the first read.
 #[derive(Debug)]
 pub struct LiveTable {
-    /// The manifest's description of the sstable.
     pub meta: TableMeta,
     sstable: LazyTable,
     /// Shared by all `LiveTable`s of the same file. The file stays until the last one is dropped.
@@ -52,7 +51,6 @@ pub struct Hold {
 }
 
 impl Hold {
-    /// Whether the file may be gone already.
     pub fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Acquire)
     }
@@ -122,14 +120,12 @@ impl LiveTable {
         self.sstable.forget_blocks();
     }
 
-    /// The same sstable in another level.
     #[must_use]
     pub fn moved_to(&self, level: u8) -> Self {
         let meta = TableMeta { level, ..self.meta.clone() };
         Self { meta, sstable: self.sstable.clone(), hold: Arc::clone(&self.hold) }
     }
 
-    /// Whether `sstable` is the last reference to its file.
     #[must_use]
     pub fn is_last(sstable: &Arc<Self>) -> bool {
         Arc::strong_count(sstable) == 1 && Arc::strong_count(&sstable.hold) == 1
@@ -147,7 +143,6 @@ impl LiveTable {
         self.hold.gone.store(true, Ordering::Release);
     }
 
-    /// Whether its key range meets `start..end`.
     #[must_use]
     pub fn overlaps(&self, start: &[u8], end: Option<&[u8]>) -> bool {
         self.meta.overlaps(start, end)
@@ -331,13 +326,11 @@ impl Version {
         self.levels.iter().map(|level| level.len()).sum()
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes of all sstables.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.tables().map(|t| t.meta.bytes).sum()

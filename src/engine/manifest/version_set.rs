@@ -52,12 +52,10 @@ impl VersionSet {
         }
     }
 
-    /// The live sstables.
     pub const fn current(&self) -> &Arc<Version> {
         &self.current
     }
 
-    /// The state in the manifest.
     pub const fn durable(&self) -> &Arc<State> {
         &self.durable
     }
@@ -68,7 +66,6 @@ impl VersionSet {
         self.has_manifest
     }
 
-    /// Whether a job has the manifest.
     pub const fn is_writing(&self) -> bool {
         self.manifest.is_none()
     }
@@ -78,7 +75,6 @@ impl VersionSet {
         !self.is_writing() && self.pending.is_none()
     }
 
-    /// Reserves `count` new file numbers.
     pub const fn take_numbers(&mut self, count: u64) -> Range<u64> {
         self.next_file += count;
         self.next_file - count..self.next_file

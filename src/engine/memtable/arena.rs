@@ -128,7 +128,6 @@ impl Arena {
         }
     }
 
-    /// The entry at `loc`.
     pub fn entry(&self, loc: Loc) -> EntryRef<'_> {
         let rest = &self.chunks[(loc >> OFFSET_BITS) as usize][(loc & OFFSET_MASK) as usize..];
         let (trailer, rest) = rest.split_first_chunk::<8>().expect("entry is whole");
@@ -187,12 +186,10 @@ impl Arena {
     }
 }
 
-/// The length of an entry in the arena.
 fn entry_bytes(key_len: usize, value_len: usize) -> usize {
     8 + varint::len_u64(key_len as u64) + varint::len_u64(value_len as u64) + key_len + value_len
 }
 
-/// See [`Arena::since`].
 pub struct Since<'a> {
     arena: &'a Arena,
     /// The shared chunks after the present one.

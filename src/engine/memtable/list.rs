@@ -35,7 +35,6 @@ use beachdb_base::{InternalOp, KeyVersion, LogIndex, SequenceNumber, Term};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-/// A memtable that waits for its flush.
 pub(crate) struct Frozen {
     pub memtable: Arc<Memtable>,
     /// The last entry applied before the freeze.
@@ -66,15 +65,12 @@ pub(crate) struct MemtableList {
     flushed: Vec<(Weak<Memtable>, u64)>,
     /// The size at which the active memtable is full.
     pub max_bytes: usize,
-    /// Whether internal operations and rows take sequence numbers.
     pub numbers_rows: bool,
     /// Whether a plain put stores its [version](KeyVersion::plain).
     pub versions_puts: bool,
     /// The header of the version that is being stored. The allocation is reused.
     header: Vec<u8>,
-    /// The last applied log entry.
     applied: (LogIndex, Term),
-    /// The last assigned sequence number.
     last_seq: SequenceNumber,
     generation: u64,
     /// The number of frozen memtables that had entries, and the size of the last one.
@@ -88,7 +84,6 @@ pub(crate) struct MemtableList {
 }
 
 impl MemtableList {
-    /// Empty memtables that continue after the flushed state.
     pub fn new(&State { applied, last_seq, .. }: &State, max_bytes: usize) -> Self {
         Self { applied, last_seq, max_bytes, numbers_rows: true, ..Self::default() }
     }
@@ -120,7 +115,6 @@ impl MemtableList {
         self.freezes
     }
 
-    /// The memtables that have entries, the newest first.
     pub fn newest_first(&self) -> impl Iterator<Item = &Memtable> {
         let frozen = self.frozen.iter().rev().map(|frozen| &*frozen.memtable);
         std::iter::once(&self.active).chain(frozen).filter(|memtable| !memtable.is_empty())
@@ -290,7 +284,6 @@ impl MemtableList {
         internal.iter().for_each(|op| self.set_row(op));
     }
 
-    /// Applies a plain put under the last sequence number.
     #[inline]
     fn put(&mut self, key: &[u8], value: &[u8]) {
         let seq = self.last_seq;
@@ -339,7 +332,6 @@ impl MemtableList {
         self.active.replace(op.key(), self.last_seq, kind, value);
     }
 
-    /// Applies a range delete under the last sequence number.
     fn delete_range(&mut self, deletes: &mut LiveRangeDeletes, start: &[u8], end: &[u8]) {
         let seq = self.last_seq.0;
         let delete = Arc::new(RangeDelete { seq, start: start.to_vec(), end: end.to_vec() });
@@ -406,7 +398,6 @@ impl MemtableList {
         self.last_seq = snapshot.last_seq;
     }
 
-    /// Fills in the memtables' part of `stats`.
     pub fn report(&self, stats: &mut EngineStats) {
         stats.applied_index = self.applied.0.0;
         stats.applied_term = self.applied.1.0;

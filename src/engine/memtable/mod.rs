@@ -12,7 +12,7 @@
 //!   vectors that hold them.
 //!
 //! Range deletes are kept in a separate list until the flush. They count towards the memtable's
-//! size, but its lookups ignore them. [`RangeDeletes`](super::range_delete::RangeDeletes) decides
+//! size, but its lookups ignore them. `RangeDeletes` decides
 //! what they hide.
 //!
 //! It does not decide when it is full, which versions are visible, or where sstables go: the engine

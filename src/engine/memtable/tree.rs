@@ -25,9 +25,7 @@
 use super::arena::{Arena, Loc};
 use std::cmp::Ordering;
 
-/// Entries in a node.
 const FANOUT: usize = 64;
-/// Nodes allocated at a time.
 const SLAB: usize = 16;
 /// An iterator prefetches an entry this many steps before it reads it.
 const PREFETCHED_ENTRIES: usize = 4;
@@ -152,7 +150,6 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// Past the last entry.
     pub const END: Self = Self { leaf: NONE, at: 0 };
 }
 
@@ -215,7 +212,6 @@ impl Tree {
         self.leaves.get_mut(cursor.leaf).loc[cursor.at as usize] = loc;
     }
 
-    /// The first entry at or after (`key`, `trailer`).
     pub fn seek(&self, arena: &Arena, key: &[u8], trailer: u64) -> Cursor {
         let Some(common) = &self.common else { return Cursor::END };
         // A key outside the common prefix is before or after all of them; inside the tree it would
@@ -237,13 +233,11 @@ impl Tree {
         self.settle(Cursor { leaf: node, at: at as u32 })
     }
 
-    /// The first entry.
     pub fn first(&self) -> Cursor {
         // A split keeps the lower entries in their leaf.
         if self.entries == 0 { Cursor::END } else { Cursor { leaf: 0, at: 0 } }
     }
 
-    /// The last entry.
     pub fn last(&self) -> Cursor {
         if self.entries == 0 {
             return Cursor::END;
@@ -256,7 +250,6 @@ impl Tree {
         Cursor { leaf: node, at: u32::from(self.leaves.get(node).len) - 1 }
     }
 
-    /// The last entry at or before (`key`, `trailer`).
     pub fn seek_for_prev(&self, arena: &Arena, key: &[u8], trailer: u64) -> Cursor {
         let at_or_after = self.seek(arena, key, trailer);
         let Some(loc) = self.loc(at_or_after) else { return self.last() };
@@ -312,12 +305,10 @@ impl Tree {
         (cursor != Cursor::END).then(|| self.leaves.get(cursor.leaf).loc[cursor.at as usize])
     }
 
-    /// Number of entries.
     pub const fn entries(&self) -> usize {
         self.entries
     }
 
-    /// All memory of the nodes.
     pub fn memory_bytes(&self) -> usize {
         self.leaves.memory_bytes()
             + self.inners.memory_bytes()
@@ -476,7 +467,6 @@ impl Tree {
     }
 }
 
-/// Sets a node's skip and recomputes its prefixes.
 fn refit(arena: &Arena, skip: &mut u16, to: usize, prefix: &mut [u64], loc: &[Loc]) {
     if *skip as usize == to {
         return;

@@ -101,7 +101,6 @@ fn parts(delete: &RangeDelete) -> impl Iterator<Item = (Key, Option<Key>)> {
 }
 
 impl RangeDeletes {
-    /// Builds the index of `deletes`.
     #[must_use]
     pub fn new<'a>(deletes: impl IntoIterator<Item = &'a RangeDelete>) -> Self {
         let mut out = Self::default();
@@ -111,7 +110,6 @@ impl RangeDeletes {
         out
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.all.len()
@@ -123,7 +121,6 @@ impl RangeDeletes {
         self.cost
     }
 
-    /// Whether there are none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
@@ -205,7 +202,6 @@ impl RangeDeletes {
         fragment.seqs.get(fragment.seqs.partition_point(|other| *other <= seq)).copied()
     }
 
-    /// How many fragments begin at or before `key`.
     fn fragments_through(&self, key: &[u8]) -> usize {
         self.fragments.partition_point(|fragment| &*fragment.start <= key)
     }
@@ -269,7 +265,6 @@ pub struct Cover {
 }
 
 impl Cover {
-    /// What `deletes` hide from a reader at `at`.
     #[must_use]
     pub const fn new(deletes: Arc<RangeDeletes>, at: SequenceNumber) -> Self {
         Self { deletes, at, place: 0 }

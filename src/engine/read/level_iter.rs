@@ -13,9 +13,7 @@ use std::ops::Range;
 /// After an error it is at no position; seek again to use it.
 pub struct LevelIter {
     sstables: Tables,
-    /// The indexes of the sstables to read.
     range: Range<usize>,
-    /// The index of the current sstable.
     at: usize,
     iter: Option<TableIter>,
     fetch: Fetch,
@@ -61,7 +59,6 @@ impl LevelIter {
         self.advance(true, |iter| iter.seek_for_prev(key, trailer))
     }
 
-    /// Moves to the last entry.
     pub fn seek_to_last(&mut self) -> Result<(), EngineError> {
         self.last_before(self.range.end)
     }
@@ -139,7 +136,6 @@ impl LevelIter {
         self.advance(false, TableIter::seek_to_first)
     }
 
-    /// Moves to the last entry before sstable `at`.
     fn last_before(&mut self, at: usize) -> Result<(), EngineError> {
         if at <= self.range.start {
             self.iter = None;

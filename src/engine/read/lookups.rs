@@ -70,7 +70,6 @@ impl Lookups {
         }
     }
 
-    /// The present sums.
     pub fn stats(&self) -> LookupStats {
         let mut out = LookupStats::default();
         for line in &self.0 {

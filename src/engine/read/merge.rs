@@ -38,7 +38,6 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// One sorted input.
 pub enum Source<'a> {
     /// The active memtable, borrowed.
     Active(MemIter<&'a Memtable>),
@@ -74,7 +73,6 @@ impl Source<'_> {
         }
     }
 
-    /// The head of the current user key.
     #[inline(always)]
     fn head(&self) -> Option<Head> {
         match self {
@@ -168,9 +166,7 @@ pub fn table_sources(version: &Version) -> impl Iterator<Item = Source<'static>>
 /// A source that is at an entry.
 #[derive(Clone, Copy)]
 struct Slot {
-    /// The head of the source's current key.
     head: Head,
-    /// The index in `Merge::sources`.
     source: usize,
 }
 
@@ -180,7 +176,6 @@ pub struct Merge<'a> {
     pub(super) sources: Vec<Source<'a>>,
     /// The sources that are at an entry, in merge order. The first is the top.
     order: Vec<Slot>,
-    /// Whether the merge runs backwards.
     reverse: bool,
 }
 
@@ -201,7 +196,6 @@ impl<'a> Merge<'a> {
         self.start(true, |source| source.seek_for_prev(key, trailer))
     }
 
-    /// Moves to the last entry, backwards from there.
     pub fn seek_to_last(&mut self) -> Result<(), EngineError> {
         self.start(true, Source::seek_to_last)
     }

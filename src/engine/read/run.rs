@@ -17,7 +17,6 @@ pub struct RunLimits<'a> {
     pub live: usize,
     /// Most key and value bytes; the first entry may exceed it alone.
     pub bytes: usize,
-    /// Whether values are left out.
     pub keys_only: bool,
     /// Most keys.
     pub keys: usize,
@@ -135,7 +134,6 @@ impl Run {
         self.at = self.items.partition_point(|item| order(item).is_lt());
     }
 
-    /// Moves to the last entry.
     pub fn seek_to_last(&mut self) {
         self.at = self.items.len().saturating_sub(1);
     }
@@ -157,7 +155,6 @@ impl Run {
         self.at = (self.at + 1).min(self.items.len());
     }
 
-    /// The current entry, or `None` at the end.
     #[must_use]
     pub fn entry(&self) -> Option<EntryRef<'_>> {
         let item = self.items.get(self.at)?;

@@ -231,12 +231,10 @@ impl ScanJob {
         Ok(self.found)
     }
 
-    /// Starts the slice as a scan.
     pub(crate) fn scan(mut self, active: &Memtable) -> Result<Scan, EngineError> {
         Ok(if self.start(active)? { Scan::Done(self.found) } else { Scan::NeedsDisk(self.into()) })
     }
 
-    /// Starts the slice as a count.
     pub(crate) fn count(
         mut self,
         cx: &Context,

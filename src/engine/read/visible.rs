@@ -23,7 +23,6 @@ const FEW_VERSIONS: usize = 4;
 /// A backward scan copies values up to this size, and shares larger ones.
 const COPIED_VALUE_BYTES: usize = 1 << 10;
 
-/// Where a search ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SearchEnd {
     /// At an entry that the reader sees.
@@ -298,14 +297,12 @@ impl<'a> Visible<'a> {
         Ok(newest)
     }
 
-    /// The key of the entry found.
     #[must_use]
     #[inline]
     pub fn key(&self) -> &[u8] {
         if self.back { &self.key } else { self.merge.key().map_or(&[], |(key, _)| key) }
     }
 
-    /// The sequence number that wrote it.
     #[must_use]
     pub fn seq(&self) -> SequenceNumber {
         SequenceNumber(self.trailer() >> 8)
@@ -315,13 +312,11 @@ impl<'a> Visible<'a> {
         if self.back { self.trailer } else { self.merge.key().map_or(0, |(_, trailer)| trailer) }
     }
 
-    /// Whether a transaction has written it.
     #[must_use]
     pub fn is_of_txn(&self) -> bool {
         self.trailer() as u8 == ValueKind::Versioned as u8 && !self.version().is_plain()
     }
 
-    /// The version of its key.
     #[must_use]
     pub fn version(&self) -> KeyVersion {
         let header = if self.back { self.value.slice() } else { self.merge.header() };
@@ -335,7 +330,6 @@ impl<'a> Visible<'a> {
         if self.back { self.value.slice() } else { self.merge.value_slice() }
     }
 
-    /// Its value.
     #[must_use]
     #[inline]
     pub fn value(&self) -> &[u8] {
@@ -343,7 +337,6 @@ impl<'a> Visible<'a> {
         &stored[header_len(self.trailer(), stored)..]
     }
 
-    /// Its value as owned bytes.
     #[must_use]
     pub fn value_bytes(&self) -> Bytes {
         let header = header_len(self.trailer(), self.stored());

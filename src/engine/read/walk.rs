@@ -25,12 +25,10 @@ use std::sync::Arc;
 
 /// Entries of the first run: a short walk should cost little.
 const FIRST_RUN: usize = 16;
-/// Bytes of a run.
 const RUN_BYTES: usize = 1 << 20;
 /// The run's place among the sources.
 const RUN: usize = 0;
 
-/// Where a step ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StepEnd {
     /// At an entry.
@@ -225,7 +223,6 @@ impl Walk {
         self.find(self.steps)
     }
 
-    /// Continues after [`StepEnd::Limit`].
     pub fn go_on(&mut self) -> Result<StepEnd, EngineError> {
         self.find(self.most_steps)
     }

@@ -91,7 +91,6 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    /// Starts a job if one is due.
     #[inline]
     pub fn tick(&mut self, cx: &mut Context, now: Nanos, is_quiet: bool) {
         if self.next_job <= now {

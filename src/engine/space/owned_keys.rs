@@ -32,7 +32,6 @@ impl OwnedKeys {
         !self.range.contains(key) && !key.starts_with(RESERVED_KEY_PREFIX)
     }
 
-    /// Whether all keys of an sstable are foreign.
     pub fn has_none_of(&self, sstable: &TableMeta) -> bool {
         let end = Some(&self.range.end[..]).filter(|end| !end.is_empty());
         let may_have_rows = *sstable.largest_key >= *RESERVED_KEY_PREFIX

@@ -27,7 +27,6 @@ use std::sync::Arc;
 
 /// A budget is measured by this many samples.
 const SAMPLES_PER_BUDGET: u64 = 256;
-/// The most samples of one job.
 const MAX_SAMPLES: u64 = 4_096;
 /// Bounds the memory for the keys of the samples.
 const SAMPLES_AT_ONCE: usize = 256;

@@ -24,7 +24,6 @@ impl TableDir {
         Self { disk, cache, path: options.dir.clone() }
     }
 
-    /// The path of sstable `number`.
     pub fn file(&self, number: u64) -> PathBuf {
         self.path.join(table_file_name(number))
     }

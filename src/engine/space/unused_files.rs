@@ -18,10 +18,8 @@ use std::sync::{Arc, Weak};
 /// of them for hours.
 const SWEPT_AT_ONCE: usize = 256;
 
-/// The files that wait for their removal.
 #[derive(Default)]
 pub(crate) struct UnusedFiles {
-    /// Sstables that were replaced.
     obsolete: Vec<Arc<LiveTable>>,
     /// The guard and the file numbers of each received snapshot.
     received: Vec<(Weak<()>, Range<u64>)>,

@@ -352,7 +352,6 @@ impl OsDisk {
     }
 }
 
-/// An open file.
 #[derive(Debug)]
 struct OsFile {
     path: PathBuf,

@@ -26,7 +26,6 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// The number of a lane's threads.
 const fn threads_of(lane: Lane) -> usize {
     match lane {
         // Two name lookups, and one password hash.

@@ -39,11 +39,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Operations remembered for [`SimDisk::trace`].
 const TRACE_LEN: usize = 10_000;
-/// Kinds of operations.
 const OPS: usize = OpKind::Stat as usize + 1;
-/// The result of [`Disk::free_bytes`] if no capacity is set.
 const FREE_WITHOUT_CAPACITY: u64 = 1 << 40;
 
 /// Whether the process or the whole machine crashed.
@@ -71,9 +68,7 @@ struct Machine {
     /// The current path of each directory that was ever held open, or `None` if it was removed.
     held_dirs: Vec<Option<PathBuf>>,
     faults: Faults,
-    /// Changes so far.
     changes: u64,
-    /// Operations so far, by [`OpKind`].
     tried: [u64; OPS],
     capacity: Option<u64>,
     /// Goes up with each crash; handles of an older epoch are dead.
@@ -406,7 +401,6 @@ impl Machine {
         self.note(Record::Crash(kind));
     }
 
-    /// Runs one operation through the planned faults.
     fn operate<T>(
         &mut self,
         op: OpKind,
@@ -721,12 +715,10 @@ impl Disk for SimDisk {
     }
 }
 
-/// An open simulated file.
 #[derive(Debug)]
 struct SimFile {
     disk: SimDisk,
     path: PathBuf,
-    /// The normalized path.
     name: Arc<Path>,
     inode: u64,
     epoch: u64,
@@ -833,7 +825,6 @@ impl Drop for SimFile {
     }
 }
 
-/// A simulated directory that is held open.
 #[derive(Debug)]
 struct SimHeldDir {
     disk: SimDisk,
@@ -857,7 +848,6 @@ impl HeldDir for SimHeldDir {
     }
 }
 
-/// A held simulated lock.
 #[derive(Debug)]
 struct SimLock {
     disk: SimDisk,

@@ -134,7 +134,6 @@ pub struct FailPoint {
     pub forever: bool,
 }
 
-/// The planned failures, and the planned crash.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Faults {
     points: Vec<FailPoint>,

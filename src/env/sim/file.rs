@@ -67,7 +67,6 @@ impl PendingOp {
 }
 
 impl SimFileState {
-    /// A file that is durable with this content.
     pub(super) fn durable_with(content: &[u8]) -> Self {
         let mut file =
             Self { view: content.to_vec(), durable: content.to_vec(), ..Self::default() };

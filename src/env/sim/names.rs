@@ -19,7 +19,6 @@ use std::io;
 use std::ops::Bound;
 use std::path::{Component, Path, PathBuf};
 
-/// What a name stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Node {
     Dir,
@@ -163,7 +162,6 @@ impl Names {
         if exists { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
-    /// The names inside `dir`, sorted.
     pub(super) fn children(&self, dir: &Path) -> Vec<(String, Node)> {
         let dir_name = dir.as_os_str();
         let from_here =

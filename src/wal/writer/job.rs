@@ -33,7 +33,6 @@ pub struct GroupJob {
     pub(super) ahead: Option<Arc<SyncAhead>>,
 }
 
-/// The I/O that a job performs.
 pub(super) enum Work {
     /// Sync what earlier groups have written.
     SyncOnly { file: Arc<dyn File> },

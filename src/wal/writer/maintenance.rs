@@ -43,10 +43,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The extension of spares.
 pub(crate) const SPARE_EXTENSION: &str = "spare";
 
-/// The factor between the sizes of two new spares.
 const SPARE_GROWTH: u64 = 4;
 /// A new spare grows by multiples of this size.
 const FILL_STEP_BYTES: u64 = 4 << 20;
@@ -67,7 +65,6 @@ impl Spare {
     }
 }
 
-/// What the writer knows of its spares.
 #[derive(Debug, Default)]
 pub(super) struct Spares {
     ready: Vec<Spare>,

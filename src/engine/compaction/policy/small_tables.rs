@@ -10,7 +10,6 @@ use super::{BOTTOM, MAX_GRANDPARENT_TABLES, Pick, Reason, View, total_bytes};
 use crate::manifest::version::LiveTable;
 use std::sync::Arc;
 
-/// The number of sstables in one merge.
 const MERGED_TABLES: usize = 8;
 /// The inputs of a merge total at most the size of a full sstable divided by this number.
 const TABLE_SHARE: u64 = 4;

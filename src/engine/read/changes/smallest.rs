@@ -67,7 +67,6 @@ impl Smallest {
         smallest_seq < self.until
     }
 
-    /// The numbers that may still be kept.
     pub const fn wanted(&self) -> Range<u64> {
         self.from..self.until
     }
@@ -169,7 +168,6 @@ impl Smallest {
         }
     }
 
-    /// The largest number that is kept.
     fn largest(&self) -> Option<SequenceNumber> {
         self.kept.last_key_value().map(|((seq, ..), _)| *seq)
     }

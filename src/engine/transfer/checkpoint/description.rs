@@ -24,7 +24,6 @@ const MAX_CHECKPOINT_FILE_BYTES: u64 = 64 << 10;
 pub const DESCRIPTION_NAME: &str = "CHECKPOINT";
 const MAGIC: &str = "beachdb-checkpoint";
 const VERSION: u32 = 1;
-/// An address that is not known.
 const NO_ADDRESS: &str = "-";
 
 /// The node that created a checkpoint.

@@ -55,7 +55,6 @@ const CHECKPOINT_COPY_BYTES: u64 = 8 << 20;
 
 /// The subdirectory of the engine's files, in a checkpoint as in a data directory.
 pub const ENGINE_DIR: &str = "engine";
-/// Bytes copied at a time.
 const COPY_PIECE_BYTES: usize = 1 << 20;
 /// The lock file in DIR.tmp; removed after the rename to DIR.
 const LOCK_NAME: &str = "LOCK";
@@ -444,7 +443,6 @@ pub struct Transfer {
     done_bytes: u64,
 }
 
-/// An sstable that is being copied.
 #[derive(Debug)]
 struct Copy {
     from: Arc<dyn File>,

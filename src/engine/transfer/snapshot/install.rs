@@ -189,7 +189,6 @@ impl SnapshotFiles {
     }
 }
 
-/// Part of one sstable.
 struct Piece {
     sstable: usize,
     /// Offset in the sstable's file.
@@ -198,7 +197,6 @@ struct Piece {
     then: AfterWrite,
 }
 
-/// What is done when a piece is written.
 enum AfterWrite {
     Nothing,
     /// Sync the data so far. One large sync at the end would delay a leader's log on the same disk.
