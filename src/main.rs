@@ -115,7 +115,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
             return code(Err(e));
         }
         server::keep_modes_of(dir);
-        os::keep_owner_of(dir);
+        keep_owner_of(&[dir]);
     }
     match command {
         Command::Rejoin(args) => {
@@ -133,7 +133,8 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
                 if let Err(why) = given.check_new_directory(&disk, &config) {
                     return refuse(&[why]);
                 }
-                os::keep_owner_of(&config.data_dir());
+                let dirs = server::restore::owned_directories(&config);
+                keep_owner_of(&Vec::from_iter(dirs.iter().map(AsRef::as_ref)));
                 code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
             Err(e) => wrong(&e, line),
@@ -150,6 +151,15 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
         Command::PrintConfig(args) => {
             shown(config::print_config(given, args.json, &disk, &mut out), line)
         }
+    }
+}
+
+/// A repair is more urgent than the owner of its files, so a failure is only a warning.
+fn keep_owner_of(dirs: &[&Path]) {
+    if let Err(e) = os::keep_owner_of(dirs) {
+        warn(&[format!(
+            "new files will belong to root ({e}); run chown -R before the service starts"
+        )]);
     }
 }
 

@@ -50,6 +50,8 @@ fn offline_commands_of_root_keep_the_owner_of_the_directory() {
     let (data, from) = (dir.to_str().unwrap(), backup.to_str().unwrap());
     node.ctl(&["put", "k", "v"]).ok();
     node.ctl(&["backup", from]).ok();
+    let checkpoint = node.scratch().join("checkpoint");
+    node.ctl(&["checkpoint", checkpoint.to_str().unwrap()]).ok();
     node.stop();
     fs::remove_dir_all(&dir).unwrap();
     fs::create_dir(&dir).unwrap();
@@ -71,9 +73,17 @@ fn offline_commands_of_root_keep_the_owner_of_the_directory() {
         }
     }
 
-    // A link to a foreign file gives its owner no right to that file.
-    fs::remove_file(dir.join("LOCK")).unwrap();
-    std::os::unix::fs::symlink(&backup, dir.join("LOCK")).unwrap();
-    beachd(&["rejoin", "--yes", "--data-dir", data], b"").ok();
-    assert_eq!(fs::metadata(&backup).unwrap().uid(), 0);
+    // On a new machine, only the log's disk has an owner. The sstables of the checkpoint are root's.
+    let (new, logs) = (node.scratch().join("new"), node.scratch().join("logs"));
+    fs::create_dir(&logs).unwrap();
+    lchown(&logs, Some(NOBODY), Some(NOBODY)).unwrap();
+    let [to, raft_dir, from] = [&new, &logs, &checkpoint].map(|path| path.to_str().unwrap());
+    let places = ["--from", from, "--data-dir", to, "--raft-dir", raft_dir];
+    beachd(&[&["restore", "--no-start", "--cluster-id", "new"], &places[..]].concat(), b"").ok();
+    let created = [all_below(&new), all_below(&logs)].concat();
+    assert!(created.iter().any(|path| path.extension().is_some_and(|it| it == "sst")));
+    for path in created {
+        assert_eq!(fs::metadata(&path).unwrap().uid(), NOBODY, "{path:?}");
+    }
+    assert!(all_below(&checkpoint).iter().all(|path| fs::metadata(path).unwrap().uid() == 0));
 }

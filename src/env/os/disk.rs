@@ -151,9 +151,6 @@ impl Disk for OsDisk {
         let opened =
             if mode == OpenMode::Read { open_to_read(path) } else { with_a_descriptor(open) };
         let file = opened.map_err(|e| IoError::new("open", path, None, e))?;
-        if mode == OpenMode::CreateNew {
-            owner::give_away(parent_of(path), path);
-        }
         // A directory opens for reading and then has a length; say what is wrong here and not at
         // the first read.
         let found = file.metadata().map_err(|e| IoError::new("stat", path, None, e))?;
@@ -193,6 +190,9 @@ impl Disk for OsDisk {
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> IoResult<()> {
+        if owner::is_of_another_user(from) {
+            return Err(IoError::new("link", from, None, io::ErrorKind::PermissionDenied.into()));
+        }
         fs::hard_link(from, to).map_err(|e| {
             let path = if e.kind() == io::ErrorKind::AlreadyExists { to } else { from };
             IoError::new("link", path, None, e)
@@ -238,7 +238,7 @@ impl Disk for OsDisk {
         }
         self.create_dir_all(parent)?;
         match fs::DirBuilder::new().mode(self.rights).create(dir) {
-            Ok(()) => owner::give_away(parent, dir),
+            Ok(()) => {}
             // Another process has created it in the meantime.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.is_dir(dir)? => {}
             Err(e) => return Err(IoError::new("mkdir", dir, None, e)),
@@ -253,7 +253,6 @@ impl Disk for OsDisk {
     }
 
     fn lock(&self, path: &Path) -> IoResult<Box<dyn LockGuard>> {
-        let is_new = !path.exists();
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -262,9 +261,6 @@ impl Disk for OsDisk {
             .mode(self.rights & FILE_RIGHTS)
             .open(path)
             .map_err(|e| IoError::new("open", path, None, e))?;
-        if is_new {
-            owner::give_away(parent_of(path), path);
-        }
         let name = self.real_path(path);
         let process = std::process::id();
         let taken = if held().insert(name.clone(), process) == Some(process) {

@@ -9,7 +9,7 @@ use beachdb_node::{Home, Identity, region_dir};
 use std::path::{Path, PathBuf};
 
 /// `DATA` and `N`, if `dir` is `DATA/regions/N`.
-fn further_region(dir: &Path) -> Option<(PathBuf, RegionId)> {
+pub(super) fn further_region(dir: &Path) -> Option<(PathBuf, RegionId)> {
     let parse = |dir: &Path| {
         let region = RegionId(dir.file_name()?.to_str()?.parse().ok()?);
         let root = dir.parent()?.parent()?;

@@ -10,7 +10,7 @@ pub(crate) mod files;
 
 use crate::commands::next_steps::Host;
 use crate::config::files::is_file;
-use crate::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID, REVISION_JUMP};
+use crate::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID, RAFT_DIR, REVISION_JUMP};
 use crate::config::start_plan::{Directory, StartPlan};
 use crate::config::{Advertised, Config, Formation, Values};
 use beachdb_archive::chain;
@@ -242,6 +242,15 @@ impl Restore {
         warn_of_jump(env, &plan.data_dir, options);
         Ok(source)
     }
+}
+
+/// The directories that belong to the node's account. On a new machine, only the last may exist.
+#[must_use]
+pub fn owned_directories(config: &Config) -> Vec<PathBuf> {
+    let mut dirs = vec![config.data_dir()];
+    dirs.extend(super::next_steps::further_region(&config.data_dir()).map(|(root, _)| root));
+    dirs.extend(config.values().find(&RAFT_DIR));
+    dirs
 }
 
 impl RestoreArgs {
