@@ -307,7 +307,10 @@ fn a_flipped_byte_anywhere_is_refused_by_file_and_offset() {
             "{reason}"
         );
         let again = to.install(files).unwrap().unwrap_err();
-        assert!(again.contains("of 3 sstables were written without an error"), "byte {at}: {again}");
+        assert!(
+            again.contains("of 3 sstables were written without an error"),
+            "byte {at}: {again}"
+        );
         assert_eq!(to.get("old").as_deref(), Some("2"), "byte {at}");
     }
     to.remove_unused_files();

@@ -9,7 +9,7 @@ const HEAD: &str = "\
 A node serves these metrics at `/metrics` on the HTTP port (`beachd --http`) and on the client port, in the text format of
 Prometheus. A dashboard and alerts are in `scripts/deploy/`. etcd's own alert rules read the metrics with etcd's names.
 
-**This page is generated from `table.rs` and `etcd.rs` in `src/server/observation/metrics`.** Change these files, then run
+**This page is generated from `src/server/observation/metrics/table.rs`.** Change that file, then run
 `BEACH_BLESS=1 cargo test -p beachdb-server --lib metrics`.
 
 Counters start at 0 when the process starts. Histograms have `_bucket`, `_sum`, and `_count`, and buckets from 10 µs to 10 s.
