@@ -24,7 +24,7 @@ storage:
   # The default is the cluster's default class.
   className: ""
 
-# Further settings of beachd (docs/configuration.md), such as `history: 1h`.
+# Further settings of beachd (beachd --help), such as `history: 1h`.
 settings: {}
 
 # Whether a Job may form a cluster on empty volumes. With `auto`, `helm install` creates the Job, and `helm upgrade` replaces an unfinished one.

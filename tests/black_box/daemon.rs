@@ -407,6 +407,11 @@ fn a_recovered_node_serves_everything_under_a_new_incarnation() {
 }
 
 #[test]
+fn help_fits_the_terminal() {
+    testkit::help::check(env!("CARGO_BIN_EXE_beachd"));
+}
+
+#[test]
 fn help_and_version_exit_0_and_help_has_examples_and_honest_words() {
     let run = |arg: &str| {
         let output = program(env!("CARGO_BIN_EXE_beachd")).arg(arg).output().expect("it runs");

@@ -48,7 +48,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- else if and (not .value) (has .name (list "log" "p99-bound" "slow-log" "snapshot-rate")) -}}
   off
 {{- else -}}
-  {{- fail (printf "settings.%s cannot be on, off, true, or false. docs/configuration.md lists its values" .name) -}}
+  {{- fail (printf "settings.%s cannot be on, off, true, or false. beachd --help lists its values" .name) -}}
 {{- end -}}
 {{- end -}}
 

@@ -190,25 +190,25 @@ pub fn help() -> String {
             Rule::Translated { ours, .. } => translated += &format!("  --{name:<29} {ours}\n"),
             Rule::Refused { harmless, advice } => {
                 let unless = harmless.iter().map(|value| format!("unless `{value}`: "));
-                refused += &format!("  --{name:<29} {}{advice}\n", unless.collect::<String>());
+                refused += &format!("  --{name}\n      {}{advice}\n", unless.collect::<String>());
             }
-            Rule::Differs { warning, .. } => different += &format!("  --{name:<29} {warning}\n"),
+            Rule::Differs { warning, .. } => different += &format!("  --{name}\n      {warning}\n"),
             Rule::Ignored | Rule::Unknown => {}
         }
     }
 
     let mut ignored = String::new();
     for (reason, names) in ignored::BY_REASON {
-        ignored += &format!("\n  {reason}:");
-        ignored.extend(names.lines().map(|line| format!("\n    {}", line.trim())));
+        let names = Vec::from_iter(names.split_whitespace()).join(" ");
+        ignored += &format!("\n  {reason}:\n    {names}");
     }
     let unknown = ACCEPTED_PREFIXES.join("* ");
     format!(
         "Run BeachDB with the flags, the ETCD_* variables, and the default ports of etcd
 
-Usage: beachd etcd [FLAGS]                    or a link to beachd that is named etcd
-       beachd restore --from FILE -- [FLAGS]  create the data directory for these flags first
-       beachd print-config -- [FLAGS]         show the resulting settings; also check-config
+Usage: beachd etcd [FLAGS]                    or a link named etcd
+       beachd restore --from FILE -- [FLAGS]  create the data directory first
+       beachd print-config -- [FLAGS]         show the resulting settings
 
 A flag overrides its variable, such as ETCD_DATA_DIR. Set other settings of beachd with BEACHD_* variables.
 

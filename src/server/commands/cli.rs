@@ -20,7 +20,8 @@ use std::path::PathBuf;
 #[command(
     name = "beachd",
     version = beachdb_version::TEXT,
-    about = "The BeachDB daemon: a durable key-value database over TCP",
+    before_help = beachdb_terminal::TAGLINE,
+    about = "The BeachDB server",
     after_help = format!("{}\n\n{}", help::EXAMPLES, beachdb_base::units::NOTATION),
     arg = clap::Arg::new(TRANSLATED).long(TRANSLATED).action(clap::ArgAction::SetTrue).global(true).hide(true),
     arg = clap::Arg::new(MEMBER).long(MEMBER).value_parser(parse_member).global(true).hide(true),
@@ -57,7 +58,7 @@ pub struct DemoArgs {
 /// What `beachd` does besides running, or first.
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
-    /// Create a new cluster from a backup, an archive, a snapshot of etcd, or a checkpoint
+    /// Create a new cluster from a backup, an archive, an etcd backup, or a checkpoint
     Restore(RestoreArgs),
     /// Check every block of a backup, an archive, a checkpoint, or a data directory that is not in
     /// use; changes nothing

@@ -32,16 +32,19 @@ pub(crate) const JUMP: &str = "revision-jump";
 #[command(arg = clap::Arg::new(JUMP).long(JUMP).env("BEACHD_REVISION_JUMP").value_name("COUNT")
     .value_parser(clap::value_parser!(u64).range(NewHistory::FIXED_JUMPS.0..=NewHistory::FIXED_JUMPS.1))
     .help("Skip this many revisions, instead of a jump to a revision that follows the time of day"))]
-#[command(after_help = "\
+#[command(after_long_help = "\
 Examples:
-  beachd recover --data-dir /var/lib/beachd --force-new-cluster             show the plan, ask, recover
-  beachd recover --data-dir /var/lib/beachd --force-new-cluster </dev/null  only show the plan, to compare survivors
-  beachd recover --data-dir /var/lib/beachd --force-new-cluster --yes --new-cluster-id beachdb-2
-  beachd recover --data-dir /var/lib/beachd --force-new-cluster --node-id 3 --new-cluster-id beachdb   if IDENTITY is lost
+  beachd recover --data-dir /var/lib/beachd --force-new-cluster
+  beachd recover --force-new-cluster --yes --new-cluster-id beachdb-2
 
-Use this ONLY if a majority of the voters is permanently lost, or if the log of a single node was cut short. Choose the survivor
-whose last entry has the highest term; if several have that term, choose the one with the highest index. Acknowledged writes
-can be lost. Never start the other members with their old data again.
+The command shows its plan, and asks for confirmation. To compare survivors, only show the plan:
+  beachd recover --data-dir /var/lib/beachd --force-new-cluster </dev/null
+
+Use this ONLY if a majority of the voters is permanently lost, or if the log of a single node was \
+cut short. Choose the survivor whose last entry has the highest term; if several have that term, \
+choose the one with the highest index. Acknowledged writes can be lost. Never start the other \
+members with their old data again.
+
 Exit codes: 0 done, 1 failed or not confirmed, 2 usage error.")]
 pub struct RecoverArgs {
     /// Data directory; it must not be in use by a running beachd

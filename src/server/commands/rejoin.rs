@@ -36,7 +36,7 @@ pub(crate) fn is_confirmed(
 Examples:
   beachd rejoin --data-dir /var/lib/beachd
   beachd rejoin --data-dir /var/lib/beachd --yes
-  beachd rejoin --data-dir /var/lib/beachd --cluster-id beachdb --node-id 3      if IDENTITY is damaged
+  beachd rejoin --data-dir /var/lib/beachd --cluster-id beachdb --node-id 3
 
 Nothing is deleted: the old data moves to DIR/damaged-<old incarnation>.
 Exit codes: 0 done, 1 failed or not confirmed, 2 usage error.")]

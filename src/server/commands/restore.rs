@@ -57,25 +57,34 @@ use std::path::{Path, PathBuf};
         .display_order(0).help("Accept a copy of etcd's file member/snap/db. It has no checksum, and may lack the last writes"),
     // Refused here.
     mut_arg("join", |arg| arg.hide(true)),
-    after_help = "\
+    after_long_help = "\
 Examples:
-  beachd restore --from monday.backup --data-dir restored              a file of beachctl backup, or of etcdctl snapshot save
-  beachd restore --from monday.backup --data-dir restored --at 4711    the keys as they were at revision 4711
-  beachd restore --from archive --data-dir restored --at '10m ago'     a directory of beachctl backup --follow
-  beachctl checkpoint /backup/monday                                   create a checkpoint; then restore it on the same machine:
-  beachd restore --from /backup/monday --cluster-id beach-2 --data-dir /var/lib/beach-2 \\
-         --listen 127.0.0.1:7500 --peer-listen 127.0.0.1:7501 --http 127.0.0.1:7502
-  beachctl --endpoints 127.0.0.1:7500 member add 2=127.0.0.1:7601      add a second member
+  beachd restore --from monday.backup --data-dir restored
+  beachd restore --from monday.backup --data-dir restored --at 4711
+  beachd restore --from archive --data-dir restored --at '10m ago'
 
-The command checks all of its source, and leaves nothing after an error. By default, the revision jumps, so that clients read their keys again.
-During the restore, the ports are open, but the node does not reply to any request, not even to /healthz.
-After the restore, the node runs like beachd with the same settings. To start it again later, omit `restore` and --from.
-If the command is interrupted, run it again. If it reports that the directory is not empty, the restore is complete.
-Under systemd or in a container, run the command once with --no-start, and then start beachd.
+To restore a checkpoint beside the running node, and to add a second member:
+  beachctl checkpoint /backup/monday
+  beachd restore --from /backup/monday --cluster-id beach-2 \\
+         --data-dir /var/lib/beach-2 --listen 127.0.0.1:7500 \\
+         --peer-listen 127.0.0.1:7501 --http 127.0.0.1:7502
+  beachctl --endpoints 127.0.0.1:7500 member add 2=127.0.0.1:7601
+
+The command checks all of its source, and leaves nothing after an error. By default, the revision \
+jumps, so that clients read their keys again. During the restore, the ports are open, but the node \
+does not reply to any request, not even to /healthz.
+
+After the restore, the node runs like beachd with the same settings. To start it again later, omit \
+`restore` and --from. Under systemd or in a container, run the command once with --no-start, and \
+then start beachd.
+
+If the command is interrupted, run it again. If it reports that the directory is not empty, the \
+restore is complete.
+
 Exit codes: 0 stopped by SIGTERM or SIGINT (with --no-start: done), 1 failed, 2 usage error."
 )]
 pub struct RestoreArgs {
-    /// Backup file, archive, snapshot of etcd, or checkpoint to restore; it is not changed. Pass -
+    /// Backup file, archive, etcd backup, or checkpoint to restore; it is not changed. Pass -
     /// to read a backup from stdin
     #[arg(long, value_name = "PATH", value_parser = path_parser())]
     pub from: PathBuf,
@@ -126,12 +135,14 @@ pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
 #[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file, archive, or etcd backup; or a directory, as with --data-dir. Pass - to read a backup from stdin"))]
 #[command(after_help = "\
 Examples:
-  beachd verify monday.backup                     a file of beachctl backup, or of etcdctl snapshot save
-  beachd verify /var/lib/beachd-archive           an archive; it prints the revisions and times that can be restored
-  beachd verify --data-dir /var/lib/beachd        a data directory that is not in use; for a running node, use beachctl verify
-  beachd verify --data-dir /backup/monday         a checkpoint
+  beachd verify monday.backup
+  beachd verify /var/lib/beachd-archive
+  beachd verify --data-dir /var/lib/beachd
 
-The command changes nothing. For each damaged file, stderr shows the offset, the expected value, and the actual value.
+For an archive, the command prints the revisions and times that can be restored. For each damaged \
+file, stderr shows the offset, the expected value, and the actual value. To check a running node, \
+use beachctl verify.
+
 Exit codes: 0 no damage, 1 damaged or unreadable, 2 usage error.")]
 pub struct VerifyArgs {
     /// Data directory, embedded database, or checkpoint
