@@ -352,7 +352,7 @@ impl Client {
         self.core.endpoint()
     }
 
-    /// How many times a request was sent again so far.
+    /// How many times a request was sent again so far, or a [closure](run) was repeated.
     #[must_use]
     pub const fn retries(&self) -> u64 {
         self.core.retries

@@ -144,8 +144,6 @@ impl BlockType {
     }
 }
 
-pub use BlockType as Contents;
-
 /// Where a block is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct BlockHandle {

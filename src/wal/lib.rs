@@ -69,7 +69,7 @@ pub use format::{
     VERSION, record_bytes,
 };
 pub use obsolete::newest_state;
-pub use recovery::{Contents, Cut, RecoveryReport, open, read, read_remains};
+pub use recovery::{Contents, Cut, RecoveryReport, open, read};
 pub use segment_header::SegmentHeader;
 pub use verify::LogCheck;
 pub use writer::job::{GroupDone, GroupJob};

@@ -380,17 +380,6 @@ pub fn read(
     Ok(recovery.found)
 }
 
-/// Like [`read`], but also reads a log that was cut short. Returns whether it was.
-pub fn read_remains(
-    disk: &Arc<dyn Disk>,
-    options: &Options,
-    visit: &mut Visit<'_>,
-) -> Result<(Contents, bool), WalError> {
-    let contents = read(disk, &Options { accepts_cut: true, ..options.clone() }, visit)?;
-    let was_cut = contents.was_cut;
-    Ok((contents, was_cut))
-}
-
 /// The records of the newest segment that are above its watermark.
 struct Tail {
     segment: ChainSegment,

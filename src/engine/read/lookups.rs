@@ -51,7 +51,8 @@ pub(crate) struct Lookups([Line; LINES]);
 fn line() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {
-    static MINE: usize = NEXT.fetch_add(1, Ordering::Relaxed) % LINES; }
+        static MINE: usize = NEXT.fetch_add(1, Ordering::Relaxed) % LINES;
+    }
     MINE.with(|mine| *mine)
 }
 

@@ -9,7 +9,7 @@ use beachdb_base::internal_key::{ValueKind, unpack_trailer};
 use beachdb_base::key_version::{self, KeyVersion};
 use beachdb_env::os::OsDisk;
 use beachdb_env::{Disk, File, OpenMode};
-use beachdb_sstable::format::{BLOCK_HEADER_BYTES, BlockHeader, Contents, SEPARATOR_TRAILER};
+use beachdb_sstable::format::SEPARATOR_TRAILER;
 use beachdb_sstable::{DenseProperties, Fault, Table, TableError, filter, verify};
 use beachdb_terminal::eprintln;
 use clap::Parser;
@@ -165,12 +165,8 @@ impl<'a> Dump<'a> {
     /// Finds the intact blocks at the start of a file whose footer or index is damaged.
     fn walk(&mut self, file: &dyn File) {
         let walked = verify::walk(file, &mut |block| {
-            let mut header = [0; BLOCK_HEADER_BYTES];
-            let header = file.read_exact_at(block.handle.offset, &mut header).map(|()| header);
-            let byte = header.map(|header| BlockHeader::decode(&header).block_type);
-            let contents = byte.ok().and_then(Contents::from_u8);
             self.found.push(FoundBlock {
-                name: contents.map_or(block.block_type.name(), Contents::name),
+                name: block.block_type.name(),
                 offset: block.handle.offset,
                 len: block.handle.len,
             });

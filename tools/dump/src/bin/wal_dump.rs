@@ -22,7 +22,6 @@ use beachdb_raft_log::{
     decode_membership,
 };
 use beachdb_terminal::eprintln;
-use beachdb_wal::read_remains;
 use beachdb_wal::recovery::Chain;
 use beachdb_wal::segment::{ScanEnd, SegmentReader, scan};
 use beachdb_wal::{LogKind, LogPos, Options, Record, RecordKind, SegmentHeader, VERSION, WalError};
@@ -129,7 +128,8 @@ fn cut_short(kind: LogKind, dir: &Path, needed_from: u64) -> Option<WalError> {
     let options = Options::new(kind, dir);
     let options = Options { needed_from, ..options };
     let refusal = beachdb_wal::read(&disk, &options, &mut |_| Ok(())).err()?;
-    let (_, was_cut) = read_remains(&disk, &options, &mut |_| Ok(())).ok()?;
+    let options = Options { accepts_cut: true, ..options };
+    let was_cut = beachdb_wal::read(&disk, &options, &mut |_| Ok(())).ok()?.was_cut;
     was_cut.then_some(refusal)
 }
 
