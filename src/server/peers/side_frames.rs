@@ -1,4 +1,4 @@
-//! Carries the frames besides Raft's messages: pulses, notices of removal, and reports for the page.
+//! Carries the frames besides Raft's messages: pulses, notices of removal, and the page's reports.
 //!
 //! Pulses and notices may use a link in both directions. If a firewall blocks a node's peer port,
 //! only the links that this node has dialed still work. Through their pulses, it learns that the
