@@ -21,6 +21,7 @@
 use bytes::Bytes;
 use nix::sys::mman::{self, MapFlags, ProtFlags};
 use std::alloc::{Layout, handle_alloc_error};
+use std::fmt;
 use std::num::NonZero;
 use std::ptr::NonNull;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -56,7 +57,6 @@ struct Chunks {
 }
 
 /// 2 MiB of memory, and which frames of it are claimed.
-#[derive(Debug)]
 struct Chunk {
     memory: NonNull<u8>,
     claimed: [u64; FRAMES / 64],
@@ -214,6 +214,12 @@ impl Drop for Chunk {
     fn drop(&mut self) {
         // SAFETY: the mapping is ours, and none of its frames is claimed.
         unsafe { mman::munmap(self.memory.cast(), CHUNK_BYTES) }.ok();
+    }
+}
+
+impl fmt::Debug for Chunk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {FRAMES}", self.count)
     }
 }
 
