@@ -323,8 +323,7 @@ impl Engine {
     ) -> impl Fn(&[u8], SequenceNumber) -> Result<Option<crate::VersionedValue>, EngineError>
     + Send
     + use<> {
-        let state = crate::read::frozen_state::FrozenState::new(&self.cx, &self.reads.lookups);
-        move |key, seq| state.get(key, seq)
+        self.reads.frozen_reader(&self.cx)
     }
 
     /// Reads one slice of a scan from the memtables and, if the options allow it, the block cache.

@@ -7,17 +7,8 @@
 //!                  └─▶ shape: terms and sparse positions of older entries, for read_job
 //! ```
 //!
-//! | in the log | record |
-//! |---|---|
-//! | entry | data: index, aux = term, the batch |
-//! | truncation | truncate: first dropped index |
-//! | hard state | state, slot [`SLOT_HARD_STATE`] |
-//! | baseline: the last released entry | state, slot [`SLOT_BASELINE`] |
-//! | membership in force at the baseline | state, slot [`SLOT_MEMBERSHIP`] |
-//! | cluster | state, slot [`SLOT_CLUSTER`]; none before the node belongs to one |
-//! | how far the log is committed | state, slot [`SLOT_COMMIT`], at the end of a group |
-//!
-//! Memberships after the baseline are entries.
+//! `proto-spec/wal.md`, *Contents of each log*, specifies the records. The *baseline* is the last
+//! released entry. Its membership is a state record, and later memberships are entries.
 //!
 //! Invariants:
 //! - `baseline <= released to <= applied`, and `baseline < first <= last + 1`; entries are

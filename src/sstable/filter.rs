@@ -6,12 +6,7 @@
 //! 10 bits per key, that happens for under 1 % of absent keys.
 //!
 //! A filter sees only the 64-bit [`key_hash`] of a user key. A lookup thus hashes its key once,
-//! into a [`Probe`], and uses that for every sstable. The footer names an sstable's filter:
-//!
-//! | id | filter |
-//! |---|---|
-//! | 0 | none: every key may be there |
-//! | 1 | [`BloomFilter`]: crate `bloomfilter` 3 with [`BLOOM_SEED`] |
+//! into a [`Probe`], and uses that for every sstable. The crate `bloomfilter` defines the bits.
 //!
 //! `proto-spec/sstable.md`, *Filter block*, specifies the layout and the probes. The crate accepts
 //! any `Hash`, but a slice also hashes its native-endian length, which is not portable.

@@ -9,11 +9,6 @@
 //! 4. The loop replaces the memtable with the sstable, and reports the flush. Only then may the
 //!    owner release the log.
 //!
-//! | file | what |
-//! |---|---|
-//! | `job` | builds the sstable |
-//! | here | one flush at a time from freeze to install, and full disks |
-//!
 //! Invariants:
 //! - Memtables are flushed in the order in which they were frozen. Each is removed when its edit is
 //!   durable.

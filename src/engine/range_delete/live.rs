@@ -7,7 +7,8 @@
 //! 2. The flush of that memtable stores it in the manifest, if it is still needed.
 //! 3. Once it is at or below the [horizon](crate::compaction::gc), flushes and compactions drop the
 //!    versions that it hides. They record this in the new sstable's [`TableMeta::cleared_to`].
-//! 4. When no sstable can hold a version that it hides, a manifest edit *forgets* it.
+//! 4. When no sstable can hold a version that it hides, a manifest edit *forgets* it. That
+//!    happens sooner if newer range deletes cover all of it, and later if the history needs it.
 //!
 //! Forgetting a range delete too early would bring deleted keys back. The checks here use only the
 //! metadata of sstables, and keep the range delete when in doubt.

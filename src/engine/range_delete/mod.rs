@@ -15,16 +15,7 @@
 //! The range deletes of a large transaction share their sequence number with each other and with
 //! its other changes. They are disjoint, and are kept and forgotten together.
 //!
-//! The life cycle of a range delete (`live`):
-//! - Apply adds it to the active memtable's list and to the index.
-//! - A flush drops the versions that it hides from all readers. The flush stores it in the manifest
-//!   if an sstable may hold more such versions.
-//! - A compaction applies the range deletes up to its horizon, and records this in its outputs'
-//!   `cleared_to`.
-//! - If range deletes cover a whole sstable, an edit drops the sstable without reading it.
-//! - An edit forgets it once the history floor is above it and no sstable needs it. An sstable
-//!   needs it if it overlaps the range, holds an older version, and is not cleared to it. An edit
-//!   forgets it sooner if newer range deletes cover all of it, with no pinned snapshot in between.
+//! `live` describes the life cycle of a range delete.
 //!
 //! Invariants:
 //! - Fragments are sorted and disjoint, the sequence numbers of each ascend, and none is empty.

@@ -38,6 +38,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each step an indirection")]
 pub enum Source<'a> {
     /// The active memtable, borrowed.
     Active(MemIter<&'a Memtable>),

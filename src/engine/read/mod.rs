@@ -25,7 +25,6 @@
 //! |---|---|
 //! | `lookups` | statistics of gets and bloom filters |
 //! | `ahead` | versions that a job finds before a transaction needs them |
-//! | `frozen_state` | historical point reads inside a job |
 //! | `scan`, `walk` | range reads, in bounded slices or key by key |
 //! | `merge`, `run`, `visible` | what a reader sees of all sources, forwards and backwards |
 //! | `level_iter` | the sstables of a level as one source |
@@ -37,7 +36,6 @@ pub(crate) mod ahead;
 pub(crate) mod changes;
 pub(crate) mod counted;
 pub(crate) mod estimate;
-pub(crate) mod frozen_state;
 pub(crate) mod level_iter;
 pub(crate) mod lookups;
 pub(crate) mod merge;
@@ -238,6 +236,34 @@ impl Reads {
             sstables,
             lookups: Arc::clone(&self.lookups),
         }))
+    }
+
+    /// A function that reads a key in the frozen memtables and the sstables of this moment. Later
+    /// flushes and compactions do not affect it. It blocks on the disk.
+    pub fn frozen_reader(
+        &self,
+        cx: &Context,
+    ) -> impl Fn(&[u8], SequenceNumber) -> Result<Option<VersionedValue>, EngineError> + use<> {
+        let newest_first = cx.memtables.frozen().iter().rev();
+        let memtables: Vec<_> = newest_first.map(|frozen| Arc::clone(&frozen.memtable)).collect();
+        let version = Arc::clone(cx.versions.current());
+        let deletes = Arc::clone(cx.range_deletes.all());
+        let lookups = Arc::clone(&self.lookups);
+        let (oldest_readable, last_seq) = (cx.versions.durable().oldest_readable, cx.frozen_seq());
+
+        move |key, seq| {
+            check_readable(seq, oldest_readable, last_seq)?;
+            let seqs = deletes.covering(key, seq)..=seq;
+            let frozen = memtables.iter().map(Arc::as_ref);
+            let found = find_in_memtables(frozen, key, seqs.clone(), Bytes::copy_from_slice);
+            if let Some(found) = found {
+                return Ok(found);
+            }
+            match find_in_sstables(&version, &lookups, key, seqs, Wanted::Value)? {
+                GetVersioned::Ready(found) => Ok(found),
+                GetVersioned::NeedsDisk(job) => job.run_superseded(),
+            }
+        }
     }
 
     /// Captures the frozen memtables, sstables, and range deletes that a scan will read.

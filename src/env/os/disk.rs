@@ -1,22 +1,8 @@
 //! [`OsDisk`]: the file system, with every error carrying its operation, path, and offset.
 //!
-//! The system calls of each method:
-//! - `open`: `open(O_CLOEXEC)`; `CreateNew` adds `O_CREAT | O_EXCL`.
-//! - `read_at`, `write_at`: `pread`, `pwrite`, repeated until done; `EINTR` is retried.
-//! - `write_back`: on Linux `sync_file_range(WRITE)`.
-//! - `read_soon`: on Linux `posix_fadvise(WILLNEED)`.
-//! - `sync_data`: `fdatasync` (macOS: `F_FULLFSYNC`); it covers the length, not the directory
-//!   entry.
-//! - `allocate`: on Linux `fallocate`; on macOS it writes zeros.
-//! - `is_removed`: on Linux `statx(STATX_NLINK)`.
-//! - `is_last_handle`: on Linux also `fstatfs`, and `fcntl(F_SETLEASE)`.
-//! - `sync_dir`: `fsync` of the directory (macOS: `F_FULLFSYNC`).
-//! - `hard_link`, `remove_dir`: `link`, `rmdir`.
-//! - `lock`: `flock(LOCK_EX | LOCK_NB)`, which is released however the process ends. A process
-//!   cannot lock a path twice, even if the file was replaced.
-//! - `real_path`: `realpath`.
-//! - `overwrite_in_place`: on btrfs the flag of `chattr +C` (`in_place`).
-//! - `hold_dir`: `open` of the directory, and later `fstat` of it and `stat` of its path.
+//! Syncs use `fdatasync` for files and `fsync` for directories, or `F_FULLFSYNC` on macOS. Only
+//! Linux takes the hints `write_back` and `read_soon`, and allocates without writing zeros. A lock
+//! is an `flock`, which is released however the process ends.
 //!
 //! If no file descriptor is available, opening a file for writing or a directory for a sync waits
 //! up to [`DESCRIPTOR_WAIT`].

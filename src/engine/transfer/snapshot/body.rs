@@ -1,13 +1,6 @@
 //! [`SnapshotBody`]: the engine's description of a snapshot. `proto-spec/snapshot.md` specifies its
 //! format.
 //!
-//! - Version 1 has only level-0 sstables, disjoint in time, and nothing to clear. It is written
-//!   whenever it suffices, so that an older follower understands a leader that has not compacted.
-//! - Version 2 adds levels, clearing, and range deletes.
-//! - Version 3 omits the first and last keys of sstables, and the receiver reads them from the
-//!   sstables. It is written when the keys would make the description too long.
-//! - Versions 4 and 5 equal 2 and 3, except that range deletes may share a sequence number.
-//!
 //! Invariants:
 //! - Each description has only one valid encoding.
 //! - Decoding never panics, and allocates no more than the input holds.
