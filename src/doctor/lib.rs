@@ -30,18 +30,6 @@ pub enum Level {
     Note,
 }
 
-impl Level {
-    /// The name in JSON.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Now => "now",
-            Self::Soon => "soon",
-            Self::Note => "note",
-        }
-    }
-}
-
 /// One thing that is not as it should be.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Finding {
@@ -57,4 +45,19 @@ pub struct Finding {
     pub seen: String,
     /// What to do.
     pub todo: String,
+}
+
+impl Finding {
+    /// The arguments are the fields, in their order.
+    pub fn new(
+        rule: &'static str,
+        level: Level,
+        nodes: &[u64],
+        what: impl Into<String>,
+        seen: impl Into<String>,
+        todo: impl Into<String>,
+    ) -> Self {
+        let (what, seen, todo) = (what.into(), seen.into(), todo.into());
+        Self { rule, level, nodes: nodes.to_vec(), what, seen, todo }
+    }
 }

@@ -116,13 +116,9 @@ const RULES: &[Rule] = &[
 pub fn diagnose(survey: &Survey) -> Vec<Finding> {
     if survey.answers().next().is_none() {
         let seen: Vec<String> = survey.nodes.iter().map(|n| why(n.answer.as_ref().err())).collect();
-        return vec![
-            finding("unreachable", Level::Now, &[], "no node replies")
-                .seen(seen.join("; "))
-                .todo(
-                    "if the nodes refuse the request, follow their error messages. Otherwise start beachd, or correct --endpoints",
-                ),
-        ];
+        let todo = "if the nodes refuse the request, follow their error messages. Otherwise start beachd, or correct --endpoints";
+        let what = "no node replies";
+        return vec![Finding::new("unreachable", Level::Now, &[], what, seen.join("; "), todo)];
     }
     // Nodes that refuse the login or the expected cluster may belong to any cluster. No other
     // advice is safe.
@@ -160,23 +156,6 @@ fn name_region(todo: &mut String, region: u64) {
 
 fn why(error: Option<&String>) -> String {
     error.cloned().unwrap_or_default()
-}
-
-fn finding(rule: &'static str, level: Level, nodes: &[u64], what: impl Into<String>) -> Finding {
-    let (seen, todo) = (String::new(), String::new());
-    Finding { rule, level, nodes: nodes.to_vec(), what: what.into(), seen, todo }
-}
-
-impl Finding {
-    fn seen(mut self, seen: impl Into<String>) -> Self {
-        self.seen = seen.into();
-        self
-    }
-
-    fn todo(mut self, todo: impl Into<String>) -> Self {
-        self.todo = todo.into();
-        self
-    }
 }
 
 /// `node 1`, `nodes 1 and 3`, `nodes 1, 2 and 3`.
@@ -313,7 +292,7 @@ fn voters(survey: &Survey) -> Vec<Finding> {
             ),
         };
         let what = format!("{} {verb} to the other nodes, but not to {asker}", named(&hidden));
-        found.push(finding("hidden", Level::Soon, &hidden, what).seen(reason(&hidden)).todo(todo));
+        found.push(Finding::new("hidden", Level::Soon, &hidden, what, reason(&hidden), todo));
     }
     if !down.is_empty() {
         let up = voters.len() - down.len();
@@ -359,7 +338,7 @@ fn voters(survey: &Survey) -> Vec<Finding> {
         let remedies = remedies.collect::<Vec<_>>().join(". ");
         let todo =
             format!("{remedies}. A node catches up automatically. If a disk is lost, {if_lost}");
-        found.push(finding("down", level, &down, what).seen(seen).todo(todo));
+        found.push(Finding::new("down", level, &down, what, seen, todo));
     }
     found
 }
@@ -390,7 +369,7 @@ fn endpoints(survey: &Survey) -> Vec<Finding> {
         let why = node.answer.as_ref().err()?;
         let what = format!("no node replies at {}, and no member has this address", node.endpoint);
         let todo = "check --endpoints for a typo, or for a second address of the same node";
-        Some(finding("endpoint", Level::Soon, &[], what).seen(why).todo(todo))
+        Some(Finding::new("endpoint", Level::Soon, &[], what, why, todo))
     });
     findings.collect()
 }
@@ -436,7 +415,7 @@ fn leader(survey: &Survey) -> Option<Finding> {
     };
     let what = "the cluster has no leader, and serves no reads or writes";
     let seen = reasons.collect::<Vec<_>>().join("; ");
-    Some(finding("no_leader", Level::Now, &[], what).seen(seen).todo(todo))
+    Some(Finding::new("no_leader", Level::Now, &[], what, seen, todo))
 }
 
 /// Files that cannot be read.
@@ -449,7 +428,7 @@ fn damage(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
              nodes can replace this copy. Until then, erase nothing on any node",
             survey.endpoint(node)
         );
-        return Some(finding("damage", Level::Now, &[node], what).seen(fault).todo(todo));
+        return Some(Finding::new("damage", Level::Now, &[node], what, fault, todo));
     };
     let what = format!("node {node} has damaged files");
     let todo = match can_do_without(survey, &[node]) {
@@ -461,7 +440,7 @@ fn damage(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
         Err(why) => format!("{ERASE_NOTHING}. The reason: {why}"),
     };
     let seen = format!("{count} damaged; the first: {first}");
-    Some(finding("damage", Level::Now, &[node], what).seen(seen).todo(todo))
+    Some(Finding::new("damage", Level::Now, &[node], what, seen, todo))
 }
 
 /// The files of a node are gone, or out of its reach.
@@ -481,7 +460,7 @@ fn lost_data_dir(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding>
                  down, and run doctor again"
         ),
     };
-    Some(finding("lost_data_dir", Level::Now, &[node], what).seen(reason).todo(todo))
+    Some(Finding::new("lost_data_dir", Level::Now, &[node], what, reason, todo))
 }
 
 /// The bytes of a node's sstables and log.
@@ -541,7 +520,7 @@ fn read_only(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     };
     let own = own_bytes(answer).map_or("?".to_owned(), size);
     let seen = format!("{reason}; {free} free; the node's data takes {own}");
-    Some(finding("read_only", Level::Now, &[node], what).seen(seen).todo(todo))
+    Some(Finding::new("read_only", Level::Now, &[node], what, seen, todo))
 }
 
 /// A client has stopped all puts.
@@ -549,9 +528,10 @@ fn alarms(survey: &Survey) -> Option<Finding> {
     let mut alarms = survey.answers().map(|(_, answer)| &answer.status.alarms);
     let members = alarms.find(|members| !members.is_empty())?;
     let members: Vec<String> = members.iter().map(u64::to_string).collect();
-    Some(finding("alarm", Level::Now, &[], "the cluster refuses puts: a client has raised an alarm through etcd's API")
-        .seen(format!("NOSPACE for member {}", members.join(", ")))
-        .todo("search the logs of all nodes for 'raise the alarm'; this line has the time and the user. Then run etcdctl alarm disarm"))
+    let what = "the cluster refuses puts: a client has raised an alarm through etcd's API";
+    let seen = format!("NOSPACE for member {}", members.join(", "));
+    let todo = "search the logs of all nodes for 'raise the alarm'; this line has the time and the user. Then run etcdctl alarm disarm";
+    Some(Finding::new("alarm", Level::Now, &[], what, seen, todo))
 }
 
 /// The BUSY replies to requests that came too early, such as a login at a node that has just
@@ -598,9 +578,8 @@ fn refused(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let what =
         format!("node {node} is overloaded and refuses {:.1} % of its requests", part * 100.0);
     let seen = format!("{busy} of {all} replies in {:.1} s were BUSY{reasons}", survey.seconds);
-    Some(finding("busy", level, &[node], what).seen(seen).todo(
-        "run beachctl clients to see who sends the requests, and beachctl top to see which stage takes the time. Reduce the load, and have clients wait for retry_after_ms",
-    ))
+    let todo = "run beachctl clients to see who sends the requests, and beachctl top to see which stage takes the time. Reduce the load, and have clients wait for retry_after_ms";
+    Some(Finding::new("busy", level, &[node], what, seen, todo))
 }
 
 /// It runs and serves nothing.
@@ -622,15 +601,13 @@ fn not_ready(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     }
     let what = format!("node {node} is not ready");
     let todo = "follow the reason, or wait if it shows progress. Otherwise read the node's log (journalctl -u beachd)";
-    Some(finding("not_ready", Level::Soon, &[node], what).seen(reason).todo(todo))
+    Some(Finding::new("not_ready", Level::Soon, &[node], what, reason, todo))
 }
 
 /// Followers that do not have what the leader has.
 fn lag(survey: &Survey) -> Vec<Finding> {
     let Some((_, leader)) = survey.leader() else { return Vec::new() };
-    let Some(last) = leader.status.log.as_ref().map(|log| log.last_index) else {
-        return Vec::new();
-    };
+    let Some(log) = &leader.status.log else { return Vec::new() };
     let mut found = Vec::new();
     for member in &leader.status.members {
         let node = member.node;
@@ -642,18 +619,18 @@ fn lag(survey: &Survey) -> Vec<Finding> {
         if progress.state == "probe" && progress.matched == 0 {
             continue;
         }
-        let behind = last.saturating_sub(progress.matched);
+        let behind = log.last_index.saturating_sub(progress.matched);
         if progress.state == "snapshot" {
             let what = format!(
                 "node {node} lags so far that it receives a snapshot instead of log entries"
             );
             let waiting = leader.status.snapshots.waiting.iter().find(|waiting| waiting.to == node);
-            let seen = waiting.map(|waiting| serde_json::json!(waiting)).map_or_else(
-                || format!("it lacks {} entries", grouped(behind)),
-                |waiting| format!("it lacks {} entries; waiting: {waiting}", grouped(behind)),
-            );
+            let mut seen = format!("it lacks {} entries", grouped(behind));
+            if let Some(waiting) = waiting {
+                seen += &format!("; waiting: {}", serde_json::json!(waiting));
+            }
             let todo = "wait while snapshots.sending advances in beachctl status --json. --snapshot-rate limits its speed";
-            found.push(finding("snapshot", Level::Note, &[node], what).seen(seen).todo(todo));
+            found.push(Finding::new("snapshot", Level::Note, &[node], what, seen, todo));
         } else if behind >= LAG_ENTRIES {
             let what = format!("follower {node} lags by {} entries", grouped(behind));
             let sync = survey.answer(node).and_then(log_syncs).map_or_else(
@@ -663,10 +640,10 @@ fn lag(survey: &Survey) -> Vec<Finding> {
             let seen = format!(
                 "it has {} of {} entries; its log sync: {sync}",
                 grouped(progress.matched),
-                grouped(last),
+                grouped(log.last_index),
             );
             let todo = "wait if it was just started or paused. Otherwise compare its disk and its network link with those of the other nodes";
-            found.push(finding("lag", Level::Soon, &[node], what).seen(seen).todo(todo));
+            found.push(Finding::new("lag", Level::Soon, &[node], what, seen, todo));
         }
     }
     found
@@ -694,7 +671,7 @@ fn writers(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let what = format!("node {node} delays writes to wait for {for_what}");
     let pressure = or_dash(answer.stats.engine.write_pressure.map(|part| format!("{part:.2}")));
     let seen = format!("{total} ms in {:.1} s; pressure {pressure}", survey.seconds);
-    Some(finding("stalls", Level::Soon, &[node], what).seen(seen).todo(todo))
+    Some(Finding::new("stalls", Level::Soon, &[node], what, seen, todo))
 }
 
 /// Little space is left.
@@ -707,11 +684,11 @@ fn low_disk(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let waits = or_dash(answer.stats.engine.obsolete_bytes.map(size));
     let what_else =
         if has_mostly_own_data(answer) { "data" } else { "the files of other programs" };
-    Some(
-        finding("low_disk", Level::Soon, &[node], what)
-            .seen(format!("{} free; {waits} of obsolete sstables wait to be deleted", size(free)))
-            .todo(format!("enlarge the disk, or delete {what_else}. The node refuses puts before the disk is full")),
-    )
+    let seen = format!("{} free; {waits} of obsolete sstables wait to be deleted", size(free));
+    let todo = format!(
+        "enlarge the disk, or delete {what_else}. The node refuses puts before the disk is full"
+    );
+    Some(Finding::new("low_disk", Level::Soon, &[node], what, seen, todo))
 }
 
 fn history_cut(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
@@ -727,7 +704,7 @@ fn history_cut(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let ago = time(cut.ago_ms.saturating_mul(1_000_000));
     let seen = format!("{ago} ago, it dropped the versions before {}", grouped(cut.before_seq));
     let todo = format!("{todo}. Only a backup has the dropped versions");
-    Some(finding("history_cut", Level::Soon, &[node], what).seen(seen).todo(todo))
+    Some(Finding::new("history_cut", Level::Soon, &[node], what, seen, todo))
 }
 
 /// Certificates that have expired, or expire soon.
@@ -743,20 +720,14 @@ fn certificates(survey: &Survey) -> Vec<Finding> {
             let level = if days < EXPIRES_NOW_DAYS { Level::Now } else { Level::Soon };
             let then = if days > 0.0 { "expires soon" } else { "has expired" };
             let what = format!("the certificate that node {node} presents to {others} {then}");
-            Some(
-                finding("certificate", level, &[node], what)
-                    .seen(format!("{days:.1} days are left, by the node's clock"))
-                    .todo(format!("replace the files of {files}, then reload them: kill -HUP")),
-            )
+            let seen = format!("{days:.1} days are left, by the node's clock");
+            let todo = format!("replace the files of {files}, then reload them: kill -HUP");
+            Some(Finding::new("certificate", level, &[node], what, seen, todo))
         })
     };
-    let mut found = of_port(|expiry| expiry.client, "clients", "--tls-cert and --tls-key");
-    found.extend(of_port(
-        |expiry| expiry.peer,
-        "other nodes",
-        "--peer-tls-cert and --peer-tls-key",
-    ));
-    found
+    let client = of_port(|it| it.client, "clients", "--tls-cert and --tls-key");
+    let peer = of_port(|it| it.peer, "other nodes", "--peer-tls-cert and --peer-tls-key");
+    [client, peer].concat()
 }
 
 /// Voters that one failure takes together, and what tells it.
@@ -807,27 +778,22 @@ fn one_machine(survey: &Survey) -> Vec<Finding> {
             [host] => format!("their peer addresses have the same host, {host}"),
             _ => format!("the systems of {} have the same boot id", hosts.join(" and ")),
         };
-        finding("one_machine", Level::Soon, &nodes, what)
-            .seen(seen)
-            .todo("move them to separate machines (beachctl member add, promote, remove). A test cluster can stay as it is")
+        let todo = "move them to separate machines (beachctl member add, promote, remove). A test cluster can stay as it is";
+        Finding::new("one_machine", Level::Soon, &nodes, what, seen, todo)
     });
     findings.collect()
 }
 
 /// One voter too many, or too few.
 fn even_voters(survey: &Survey) -> Option<Finding> {
-    let voters = voter_numbers(survey);
-    let n = voters.len();
+    let n = voters_of(survey).len();
     if n == 0 || !n.is_multiple_of(2) {
         return None;
     }
     let what = format!("{n} voters tolerate no more failures than {}", n - 1);
     let seen = format!("a majority of {n} is {}, so {} may fail", n / 2 + 1, n - (n / 2 + 1));
-    Some(
-        finding("even_voters", Level::Soon, &[], what)
-            .seen(seen)
-            .todo("add a voter (beachctl member add, promote), or remove one"),
-    )
+    let todo = "add a voter (beachctl member add, promote), or remove one";
+    Some(Finding::new("even_voters", Level::Soon, &[], what, seen, todo))
 }
 
 /// Leaders that change all the time.
@@ -836,9 +802,10 @@ fn unstable(survey: &Survey) -> Option<Finding> {
         .answers()
         .filter_map(|(node, a)| Some((a.stats.recent.as_ref()?.leader_changes, node)));
     let (changes, node) = changes.max().filter(|(changes, _)| *changes > RECENT_LEADERS)?;
-    Some(finding("unstable", Level::Soon, &[], "the leader changes often, and requests wait for each election")
-        .seen(format!("node {node} counted {changes} elected leaders in the last 15 minutes"))
-        .todo("look for a node that stalls or loses packets. On a slow network, raise --election-timeout on all nodes"))
+    let what = "the leader changes often, and requests wait for each election";
+    let seen = format!("node {node} counted {changes} elected leaders in the last 15 minutes");
+    let todo = "look for a node that stalls or loses packets. On a slow network, raise --election-timeout on all nodes";
+    Some(Finding::new("unstable", Level::Soon, &[], what, seen, todo))
 }
 
 /// Clocks that jumped, or are not synchronized.
@@ -852,10 +819,10 @@ fn clocks(survey: &Survey) -> Option<Finding> {
         .iter()
         .map(|(node, least, most)| format!("node {node} {:+.1} s", (least + most) as f64 / 2e3));
     let seen = seen.collect::<Vec<_>>().join(", ");
-    Some(finding("clocks", Level::Soon, &nodes, what)
-        .seen(format!("compared with the local clock: {seen}"))
-        .todo("synchronize the clocks with NTP (chronyc tracking, timedatectl). Certificates and log timestamps depend on them; replication does \
-             not"))
+    let seen = format!("compared with the local clock: {seen}");
+    let todo = "synchronize the clocks with NTP (chronyc tracking, timedatectl). Certificates and log timestamps depend on them; replication does \
+             not";
+    Some(Finding::new("clocks", Level::Soon, &nodes, what, seen, todo))
 }
 
 /// The two nodes whose clocks are the furthest apart. `ahead`: the milliseconds by which each is
@@ -886,8 +853,7 @@ fn apart_from_here(ahead: &[(u64, i64, i64)]) -> Option<(Vec<u64>, String)> {
         .collect();
     let (_, ms) = off.iter().max_by_key(|(_, ms)| ms.abs())?;
     let nodes: Vec<u64> = off.iter().map(|(node, _)| *node).collect();
-    let clocks = if nodes.len() == 1 { "clock" } else { "clocks" };
-    let verb = if nodes.len() == 1 { "is" } else { "are" };
+    let (clocks, verb) = if nodes.len() == 1 { ("clock", "is") } else { ("clocks", "are") };
     let side = if *ms > 0 { "ahead of" } else { "behind" };
     let what = format!(
         "the {clocks} of {} {verb} {} {side} the local clock: one has jumped, or is not synchronized",
@@ -907,9 +873,9 @@ fn debt(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let state = engine.compaction_state.as_deref().unwrap_or("unknown");
     let sstables = or_dash(engine.levels.first().map(|level| level.tables));
     let what = format!("node {node} has a compaction backlog of {}", size(debt));
-    Some(finding("debt", Level::Soon, &[node], what)
-        .seen(format!("compaction is {state}; level 0 has {sstables} sstables"))
-        .todo("wait if much data was just loaded. Otherwise its disk is too slow for the write load, and writes will be delayed"))
+    let seen = format!("compaction is {state}; level 0 has {sstables} sstables");
+    let todo = "wait if much data was just loaded. Otherwise its disk is too slow for the write load, and writes will be delayed";
+    Some(Finding::new("debt", Level::Soon, &[node], what, seen, todo))
 }
 
 /// A cache that does not hold what is read.
@@ -925,16 +891,14 @@ fn cache(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     }
     let data = or_dash(answer.stats.engine.table_bytes.map(size));
     let what = format!("node {node}'s cache is too small for the data that clients read");
-    Some(
-        finding("cache", Level::Soon, &[node], what)
-            .seen(format!(
-                "{:.0} % of {} block reads went to the disk; {} of cache for {data} of data",
-                part * 100.0,
-                grouped(reads),
-                size(capacity)
-            ))
-            .todo("give the cache more memory: --cache"),
-    )
+    let seen = format!(
+        "{:.0} % of {} block reads went to the disk; {} of cache for {data} of data",
+        part * 100.0,
+        grouped(reads),
+        size(capacity)
+    );
+    let todo = "give the cache more memory: --cache";
+    Some(Finding::new("cache", Level::Soon, &[node], what, seen, todo))
 }
 
 /// Replaced sstables that cannot be removed yet. Scans pin only versions, so they keep no sstables.
@@ -958,7 +922,7 @@ fn snapshots(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
         return None;
     };
     let what = format!("node {node} retains {} of obsolete sstables", size(kept));
-    Some(finding("snapshots", Level::Note, &[node], what).seen(seen).todo(todo))
+    Some(Finding::new("snapshots", Level::Note, &[node], what, seen, todo))
 }
 
 /// Links that do not keep up.
@@ -972,13 +936,12 @@ fn links(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let LinkStatus { node: to, lane, dropped, .. } = slow;
     let what = format!("node {to} is slow to receive the messages of node {node}");
     let queued = size(slow.queued_bytes);
-    Some(
-        finding("slow_link", Level::Soon, &[node, *to], what)
-            .seen(format!("{queued} are queued on the {lane} lane, and {dropped} messages were dropped"))
-            .todo(format!(
-                "check the network between them, and the other findings about node {to}, which may be busy"
-            )),
-    )
+    let seen =
+        format!("{queued} are queued on the {lane} lane, and {dropped} messages were dropped");
+    let todo = format!(
+        "check the network between them, and the other findings about node {to}, which may be busy"
+    );
+    Some(Finding::new("slow_link", Level::Soon, &[node, *to], what, seen, todo))
 }
 
 /// Nodes of several clusters.
@@ -1019,7 +982,7 @@ fn mixed_clusters(survey: &Survey) -> Option<Finding> {
         )
     };
     let seen = clusters.into_iter().collect::<Vec<_>>().join(", ");
-    Some(finding("clusters", level, &[], what).seen(seen).todo(todo))
+    Some(Finding::new("clusters", level, &[], what, seen, todo))
 }
 
 /// An upgrade that is not finished.
@@ -1033,11 +996,10 @@ fn versions(survey: &Survey) -> Option<Finding> {
         return None;
     }
     let seen = versions.iter().map(|(version, nodes)| format!("{version} on {}", named(nodes)));
-    Some(
-        finding("versions", Level::Note, &[], "the nodes run different versions")
-            .seen(seen.collect::<Vec<_>>().join(", "))
-            .todo("finish the upgrade: new features are used only after every node supports them"),
-    )
+    let what = "the nodes run different versions";
+    let seen = seen.collect::<Vec<_>>().join(", ");
+    let todo = "finish the upgrade: new features are used only after every node supports them";
+    Some(Finding::new("versions", Level::Note, &[], what, seen, todo))
 }
 
 /// Learners that could vote. A standby must not, because writes would then wait for its site.
@@ -1051,7 +1013,7 @@ fn learners(survey: &Survey) -> Vec<Finding> {
             None => format!("add its address to --endpoints: doctor cannot see if node {node} is a standby, which must not vote"),
         };
         let what = format!("node {node} has caught up but does not vote");
-        Some(finding("learner", Level::Note, &[node], what).seen("it is a learner").todo(todo))
+        Some(Finding::new("learner", Level::Note, &[node], what, "it is a learner", todo))
     });
     findings.collect()
 }
@@ -1067,11 +1029,8 @@ fn silent_learners(survey: &Survey) -> Vec<Finding> {
         let todo = format!(
             "start it: it catches up automatically. Or remove it: beachctl member remove {node}"
         );
-        Some(
-            finding("learner_down", Level::Soon, &[*node], what)
-                .seen(format!("the leader cannot reach it at {at} either"))
-                .todo(todo),
-        )
+        let seen = format!("the leader cannot reach it at {at} either");
+        Some(Finding::new("learner_down", Level::Soon, &[*node], what, seen, todo))
     });
     silent.collect()
 }
@@ -1090,9 +1049,8 @@ fn planned_members(survey: &Survey) -> Vec<Finding> {
                  remove it while it runs with its own data, because that leaves two clusters. If it is permanently gone, remove it: beachctl member \
                  remove {node}"
             );
-            finding("planned_member", level, &[], what)
-                .seen("the leader's log has the result of its last probe of this address")
-                .todo(todo)
+            let seen = "the leader's log has the result of its last probe of this address";
+            Finding::new("planned_member", level, &[], what, seen, todo)
         });
     findings.collect()
 }

@@ -47,14 +47,7 @@ fn different_logins(session: &Session, states: &[RegionState]) -> Vec<Finding> {
     let answering = states.iter().filter(|state| state.survey.answers().next().is_some());
     let differences = Differences::among(session, &answering.map(|state| &state.region).collect());
     let finding = |what: &str, seen: Option<String>, todo: &str| {
-        Some(Finding {
-            rule: "region_logins_differ",
-            level: Level::Now,
-            nodes: Vec::new(),
-            what: what.to_owned(),
-            seen: seen?,
-            todo: todo.to_owned(),
-        })
+        Some(Finding::new("region_logins_differ", Level::Now, &[], what, seen?, todo))
     };
     let open = finding(
         "some regions serve their keys without a login",
@@ -128,33 +121,30 @@ fn shell_word(key: &[u8]) -> String {
 /// Keys that belong to no known region, as after `--range-end` without a restore of the child.
 fn gaps(map: &RegionMap) -> Vec<Finding> {
     let regions = map.by_key();
-    let gap = |(at, region): (usize, &&Region)| {
+    let mut found = Vec::new();
+    for (at, region) in regions.iter().enumerate() {
         let end = &region.range.end;
         let next = regions.get(at + 1).map(|next| &next.range.start[..]);
-        (!end.is_empty() && next.is_none_or(|next| &end[..] < next)).then(|| Finding {
-            rule: "keys_without_region",
-            level: Level::Now,
-            nodes: Vec::new(),
-            what: format!("no region has {}", keys(end, next.unwrap_or_default())),
-            seen: format!("region {} ends there, and knows no region that follows", region.id),
-            todo: format!(
+        if !end.is_empty() && next.is_none_or(|next| &end[..] < next) {
+            let what = format!("no region has {}", keys(end, next.unwrap_or_default()));
+            let seen = format!("region {} ends there, and knows no region that follows", region.id);
+            let todo = format!(
                 "if that region runs on other nodes, run beachctl region repair with one of its \
                  addresses in --endpoints, too. Otherwise {}",
                 restore_advice(None)
-            ),
-        })
-    };
-    regions.iter().enumerate().filter_map(gap).collect()
+            );
+            found.push(Finding::new("keys_without_region", Level::Now, &[], what, seen, todo));
+        }
+    }
+    found
 }
 
 /// `own_records` has each region's record of itself.
 fn overlaps(own_records: &RegionMap) -> Vec<Finding> {
     let overlap = |pair: &[&Region]| {
-        let id = pair[0].id;
-        let other = pair[1].id;
+        let Region { id, epoch, .. } = pair[0];
+        let Region { id: other, epoch: other_epoch, .. } = pair[1];
         let end = shell_word(&pair[1].range.start);
-        let epoch = pair[0].epoch;
-        let other_epoch = pair[1].epoch;
         pair[0].range.overlap(&pair[1].range).map(|_| Finding {
             rule: "regions_overlap",
             level: Level::Now,
@@ -177,18 +167,16 @@ fn old_addresses(own_records: &RegionMap, replies: &[RegionsReply]) -> Vec<Findi
             BTreeSet::from_iter(replies.iter().filter(is_old).filter_map(|it| it.region));
         wrong.remove(&region.id);
         let wrong: Vec<String> = wrong.iter().map(RegionId::to_string).collect();
-        (!wrong.is_empty()).then(|| Finding {
-            rule: "region_addresses_old",
-            level: Level::Soon,
-            nodes: Vec::new(),
-            what: format!("some regions send the clients of region {} to old addresses", region.id),
-            seen: format!(
-                "it is at {}, but replicas of these regions have another list: {}",
-                region.addresses.join(","),
-                wrong.join(", ")
-            ),
-            todo: "run beachctl region repair".to_owned(),
-        })
+        if wrong.is_empty() {
+            return None;
+        }
+        let what =
+            format!("some regions send the clients of region {} to old addresses", region.id);
+        let (at, wrong) = (region.addresses.join(","), wrong.join(", "));
+        let seen =
+            format!("it is at {at}, but replicas of these regions have another list: {wrong}");
+        let todo = "run beachctl region repair";
+        Some(Finding::new("region_addresses_old", Level::Soon, &[], what, seen, todo))
     };
     own_records.iter().filter_map(outdated).collect()
 }

@@ -146,7 +146,7 @@ pub fn report(survey: &Survey, findings: &[Finding]) -> String {
 fn findings_text(findings: &[Finding]) -> String {
     let mut out = String::new();
     for finding in findings {
-        let level = finding.level.name().to_uppercase();
+        let level = format!("{:?}", finding.level).to_uppercase();
         out += &format!(
             "\n{level:<4}  {}\n      seen: {}\n      do:   {}\n",
             folded(&finding.what, 6),
@@ -178,7 +178,7 @@ fn nodes_json(survey: &Survey) -> Vec<Value> {
 
 fn findings_json(findings: &[Finding]) -> Vec<Value> {
     let findings = findings.iter().map(|f| {
-        json!({"rule": f.rule, "level": f.level.name(), "nodes": f.nodes, "what": f.what,
+        json!({"rule": f.rule, "level": f.level, "nodes": f.nodes, "what": f.what,
                "seen": f.seen, "do": f.todo})
     });
     findings.collect()

@@ -1,6 +1,6 @@
 //! The rules about clients: those that are refused, and a user who takes most of a node.
 
-use super::{finding, syncs};
+use super::syncs;
 use crate::survey::{Answer, Survey, grouped, time};
 use crate::{Finding, Level, new_cluster};
 use beachdb_base::shell::shell_word;
@@ -78,11 +78,8 @@ pub(super) fn refused_clients(survey: &Survey) -> Vec<Finding> {
             grouped(count(&entries))
         );
         let nodes: Vec<u64> = entries.iter().map(|(node, _)| *node).collect();
-        Some(
-            finding("refused_client", Level::Soon, &nodes, format!("{who} is refused: {why}"))
-                .seen(seen)
-                .todo(todo),
-        )
+        let what = format!("{who} is refused: {why}");
+        Some(Finding::new("refused_client", Level::Soon, &nodes, what, seen, todo))
     });
     found.collect()
 }
@@ -139,7 +136,7 @@ pub(super) fn crowds(survey: &Survey) -> Vec<Finding> {
                 grouped(largest.connections)
             );
             let what = format!("a crowd of clients has reached a limit of node {node}: {effect}");
-            found.push(finding("crowd", level, &[node], what).seen(seen).todo(todo));
+            found.push(Finding::new("crowd", level, &[node], what, seen, todo));
         }
     }
     found
@@ -152,17 +149,19 @@ pub(super) fn refused_operator(_: &Survey, node: u64, answer: &Answer) -> Option
         "node {node} refuses beachctl's login or --cluster, but replies if both are left out"
     );
     let todo = "check --user, --token-file, and --cluster. If they are right, check the --data-dir of the node, and erase nothing";
-    Some(finding("refused_login", Level::Now, &[node], what).seen(refusal).todo(todo))
+    Some(Finding::new("refused_login", Level::Now, &[node], what, refusal, todo))
 }
 
 /// Refusals whose details only an admin may see.
 pub(super) fn refused_logins(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let failed = answer.replies("AUTH", "AUTH_FAILED");
-    (answer.clients.is_none() && survey.seconds > 0.0 && failed > 0).then(|| {
-        finding("refused_client", Level::Soon, &[node], format!("node {node} refuses logins"))
-            .seen(format!("{failed} in {:.1} s", survey.seconds))
-            .todo("run doctor as an admin to see the users and causes")
-    })
+    if answer.clients.is_some() || survey.seconds <= 0.0 || failed == 0 {
+        return None;
+    }
+    let what = format!("node {node} refuses logins");
+    let seen = format!("{failed} in {:.1} s", survey.seconds);
+    let todo = "run doctor as an admin to see the users and causes";
+    Some(Finding::new("refused_client", Level::Soon, &[node], what, seen, todo))
 }
 
 fn traffic(load: &Load) -> u64 {
@@ -235,14 +234,6 @@ pub(super) fn heavy_user(survey: &Survey, node: u64, answer: &Answer) -> Option<
     let todo = format!(
         "if this load is not intended, slow down or stop the program; beachctl clients lists its connections. {stop}"
     );
-    Some(
-        finding(
-            "heavy_user",
-            level,
-            &[node],
-            format!("{who} most of the load on node {node}{harm}"),
-        )
-        .seen(seen)
-        .todo(todo),
-    )
+    let what = format!("{who} most of the load on node {node}{harm}");
+    Some(Finding::new("heavy_user", level, &[node], what, seen, todo))
 }

@@ -1,6 +1,6 @@
 //! The rules about the copies that survive the loss of a site: the archive and the standby.
 
-use super::{finding, named, voter_numbers};
+use super::{named, voter_numbers};
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level, archive};
 
@@ -13,11 +13,9 @@ pub(super) fn late_archive(survey: &Survey) -> Option<Finding> {
     let status = leader.status.archive.filter(|archive| archive.expected && archive.late)?;
     let todo = "read the archiver's log (journalctl -u beachd-archive), and start the archiver if it has stopped. It must reach \
                 every member, and its disk and its --after command must work";
-    Some(
-        finding("archive_late", Level::Now, &[], "the archive is late")
-            .seen(archive::loss(&status))
-            .todo(todo),
-    )
+    let what = "the archive is late";
+    let seen = archive::loss(&status);
+    Some(Finding::new("archive_late", Level::Now, &[], what, seen, todo))
 }
 
 /// A leader without the setting would not report a dead archiver.
@@ -35,14 +33,11 @@ pub(super) fn unexpected_archive(survey: &Survey) -> Option<Finding> {
     if nodes.is_empty() {
         return None;
     }
-    Some(
-        finding("archive_unexpected", Level::Note, &nodes, "a dead archiver could go unnoticed")
-            .seen(format!(
-                "the cluster has an archive, but expect-archive is off on {}",
-                named(&nodes)
-            ))
-            .todo("set expect-archive = true on all voters, and reload their settings"),
-    )
+    let what = "a dead archiver could go unnoticed";
+    let seen =
+        format!("the cluster has an archive, but expect-archive is off on {}", named(&nodes));
+    let todo = "set expect-archive = true on all voters, and reload their settings";
+    Some(Finding::new("archive_unexpected", Level::Note, &nodes, what, seen, todo))
 }
 
 pub(super) fn lagging_standby(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
@@ -50,9 +45,9 @@ pub(super) fn lagging_standby(_: &Survey, node: u64, answer: &Answer) -> Option<
     if !answer.status.is_standby() || ms < STANDBY_LAG_MS {
         return None;
     }
-    Some(
-        finding("standby_lag", Level::Soon, &[node], format!("node {node}, the standby, lags"))
-            .seen(format!("it lacks at least the last {}", time(ms.saturating_mul(1_000_000))))
-            .todo("check its disk and its link to the leader; the link must be fast enough for all writes"),
-    )
+    let what = format!("node {node}, the standby, lags");
+    let seen = format!("it lacks at least the last {}", time(ms.saturating_mul(1_000_000)));
+    let todo =
+        "check its disk and its link to the leader; the link must be fast enough for all writes";
+    Some(Finding::new("standby_lag", Level::Soon, &[node], what, seen, todo))
 }

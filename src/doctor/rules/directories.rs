@@ -1,6 +1,6 @@
 //! The rules about nodes that run on a data directory without their data.
 
-use super::{ERASE_NOTHING, can_do_without, finding, has_new_directory, named};
+use super::{ERASE_NOTHING, can_do_without, has_new_directory, named};
 use crate::survey::{Answer, Survey};
 use crate::{Finding, Level, new_cluster};
 
@@ -47,7 +47,7 @@ pub(super) fn without_data(survey: &Survey, node: u64, answer: &Answer) -> Optio
         directory(answer).unwrap_or("its present one")
     );
     let seen = answer.status.not_ready_reason.as_deref().unwrap_or_default();
-    Some(finding("without_data", Level::Now, &[node], what).seen(seen).todo(todo))
+    Some(Finding::new("without_data", Level::Now, &[node], what, seen, todo))
 }
 
 /// Whether all nodes that reply wait to be added to a cluster.
@@ -69,11 +69,7 @@ pub(super) fn no_member(survey: &Survey) -> Option<Finding> {
     let todo = format!(
         "if these nodes are new, run doctor again with the address of an existing member in --endpoints. If they were members, {FIND_THE_DATA}"
     );
-    Some(
-        finding("no_member", Level::Now, &numbers(&nodes), what)
-            .seen(directories(&nodes))
-            .todo(todo),
-    )
+    Some(Finding::new("no_member", Level::Now, &numbers(&nodes), what, directories(&nodes), todo))
 }
 
 /// A cluster that was formed minutes ago. It is urgent if beachctl's own login or expected cluster
@@ -97,5 +93,5 @@ pub(super) fn new_cluster(survey: &Survey) -> Option<Finding> {
         "if the cluster should have older data, {FIND_THE_DATA}. If this is its first start, restart the nodes one by one with --join, \
          so that they never form a cluster again. {INSTEAD_OF_THE_LIST}"
     );
-    Some(finding("new_cluster", level, &numbers(&nodes), what).seen(seen).todo(todo))
+    Some(Finding::new("new_cluster", level, &numbers(&nodes), what, seen, todo))
 }

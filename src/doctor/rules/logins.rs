@@ -1,6 +1,5 @@
 //! The rule about users who would lose their login in a move back to etcd.
 
-use super::finding;
 use crate::survey::Survey;
 use crate::{Finding, Level};
 
@@ -23,7 +22,6 @@ pub(super) fn locked_out_of_etcd(survey: &Survey) -> Option<Finding> {
         seen += &format!(", and {} more", names.len() - SHOWN_USERS);
     }
     let what = "some users would be unable to log in after a move back to etcd";
-    Some(finding("etcd_logins", Level::Note, &[], what).seen(seen).todo(
-        "if you plan to move back, set their passwords with etcdctl user passwd, then save a new etcd backup",
-    ))
+    let todo = "if you plan to move back, set their passwords with etcdctl user passwd, then save a new etcd backup";
+    Some(Finding::new("etcd_logins", Level::Note, &[], what, seen, todo))
 }

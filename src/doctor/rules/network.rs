@@ -3,7 +3,7 @@
 //! Each member measures its links. The bad links of one kind make one finding, which names the node
 //! that they have in common, if there is one.
 
-use super::{finding, has_new_directory, named};
+use super::{has_new_directory, named};
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level};
 use beachdb_proto::documents::PeerHealth;
@@ -102,29 +102,21 @@ pub(super) fn bad_links(survey: &Survey) -> Vec<Finding> {
         cut.into_iter().partition(|(ends, _)| ends.iter().any(|node| learners.contains(node)));
     if let Some((nodes, place)) = locate(&cut) {
         let what = format!("the network {place} is cut");
-        found.push(
-            finding("cut_link", Level::Now, &nodes, what).seen(list(&cut, silence)).todo(todo),
-        );
+        found.push(Finding::new("cut_link", Level::Now, &nodes, what, list(&cut, silence), todo));
     }
     // No write waits for a learner, so the entries can fill its link, and delay the pulses.
     if let Some((nodes, place)) = locate(&of_learners) {
-        found.push(
-            finding(
-                "cut_link",
-                Level::Soon,
-                &nodes,
-                format!("the network {place} is cut or saturated"),
-            )
-            .seen(list(&of_learners, silence))
-            .todo(format!("compare its bandwidth with the rate of the writes, and {todo}")),
-        );
+        let what = format!("the network {place} is cut or saturated");
+        let seen = list(&of_learners, silence);
+        let todo = format!("compare its bandwidth with the rate of the writes, and {todo}");
+        found.push(Finding::new("cut_link", Level::Soon, &nodes, what, seen, todo));
     }
     if let Some((nodes, place)) = locate(&lossy) {
-        found.push(
-            finding("lossy_link", Level::Soon, &nodes, format!("the network {place} loses packets"))
-                .seen(list(&lossy, |it| format!("{} % of the packets were sent again", it.loss_percent)))
-                .todo("check the interfaces for errors and drops (ip -s link), and whether the link is saturated"),
-        );
+        let what = format!("the network {place} loses packets");
+        let seen =
+            list(&lossy, |it| format!("{} % of the packets were sent again", it.loss_percent));
+        let todo = "check the interfaces for errors and drops (ip -s link), and whether the link is saturated";
+        found.push(Finding::new("lossy_link", Level::Soon, &nodes, what, seen, todo));
     }
     if let Some((nodes, place)) = locate(&slow) {
         // A distant follower may be intended, and it delays only its own clients.
@@ -132,11 +124,10 @@ pub(super) fn bad_links(survey: &Survey) -> Vec<Finding> {
         let level = if is_leader { Level::Soon } else { Level::Note };
         let us = |us: u64| time(us.saturating_mul(1_000));
         let seen = list(&slow, |it| format!("a round trip takes {}", us(it.round_trip_us)));
-        found.push(
-            finding("distant", level, &nodes, format!("the network {place} is slow: the route is long or saturated"))
-                .seen(format!("{seen}; the fastest link takes {}", us(fastest_us)))
-                .todo("check the bandwidth and the route. If the distance is intended, let clients use the closer nodes"),
-        );
+        let what = format!("the network {place} is slow: the route is long or saturated");
+        let seen = format!("{seen}; the fastest link takes {}", us(fastest_us));
+        let todo = "check the bandwidth and the route. If the distance is intended, let clients use the closer nodes";
+        found.push(Finding::new("distant", level, &nodes, what, seen, todo));
     }
     found
 }
@@ -173,11 +164,10 @@ pub(super) fn throttled(_: &Survey, node: u64, answer: &Answer) -> Option<Findin
     if delay_ms < THROTTLED_MS {
         return None;
     }
-    Some(
-        finding("throttled", Level::Soon, &[node], format!("node {node} gets too little processor time"))
-            .seen(format!("half of its recent timers were late by {delay_ms} ms or more"))
-            .todo("check its CPU limit (nr_throttled in the cgroup's cpu.stat), and the steal time and load of its machine"),
-    )
+    let what = format!("node {node} gets too little processor time");
+    let seen = format!("half of its recent timers were late by {delay_ms} ms or more");
+    let todo = "check its CPU limit (nr_throttled in the cgroup's cpu.stat), and the steal time and load of its machine";
+    Some(Finding::new("throttled", Level::Soon, &[node], what, seen, todo))
 }
 
 /// Whether the node's last pause is so recent that its links may not work yet.

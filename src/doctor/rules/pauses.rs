@@ -3,7 +3,6 @@
 //! A pause prolongs whatever the node and its peers were timing, so it looks like a fault of the
 //! disk or the network. The other rules ignore such measurements.
 
-use super::finding;
 use super::network::is_resuming;
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level};
@@ -26,5 +25,5 @@ pub(super) fn stood_still(survey: &Survey, node: u64, answer: &Answer) -> Option
     }
     let todo = "check whether its process was stopped, or whether its machine was paused or migrated, swaps, or shares its processors with other \
          busy systems";
-    Some(finding("stood_still", level, &[node], what).seen(seen).todo(todo))
+    Some(Finding::new("stood_still", level, &[node], what, seen, todo))
 }

@@ -1,7 +1,7 @@
 //! The rule that compares the disks of all nodes.
 
+use super::clients;
 use super::syncs::{SLOW_SYNC_ALL_NS, SyncTime, last_syncs, log_syncs};
-use super::{clients, finding};
 use crate::Finding;
 use crate::survey::{Survey, time};
 
@@ -29,10 +29,9 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
         }
         let compared: Vec<String> =
             others.map(|(other, syncs)| format!("node {other}: {}", time(syncs.ns))).collect();
-        let compared = if compared.is_empty() {
-            "no other node to compare".to_owned()
-        } else {
-            compared.join(", ")
+        let compared = match &compared[..] {
+            [] => "no other node to compare".to_owned(),
+            all => all.join(", "),
         };
         let todo = if clients::is_flooded(survey) {
             "first reduce the load that doctor reports, because it may be the cause. Then run doctor again"
@@ -41,11 +40,9 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
         } else {
             "find out what else uses this disk, or replace it. Writes wait for the disks of a majority"
         };
-        found.push(
-            finding("slow_disk", level, &[node], format!("node {node}'s disk is slow"))
-                .seen(format!("log sync {figure} {} ({compared})", time(ns)))
-                .todo(todo),
-        );
+        let what = format!("node {node}'s disk is slow");
+        let seen = format!("log sync {figure} {} ({compared})", time(ns));
+        found.push(Finding::new("slow_disk", level, &[node], what, seen, todo));
     }
     found
 }

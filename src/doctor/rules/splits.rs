@@ -1,6 +1,5 @@
 //! The rules about data that has split: a second cluster, and replicas that differ.
 
-use super::finding;
 use crate::survey::Survey;
 use crate::{Finding, Level};
 use std::collections::BTreeSet;
@@ -24,11 +23,8 @@ pub(super) fn rivals(survey: &Survey) -> Option<Finding> {
     let what = "a second cluster with the same name runs, and clients may write to both";
     let todo = "decide which cluster is obsolete, and stop its nodes. Keep their data, which may \
                 have writes that the other one lacks. This finding ends 35 s later";
-    Some(
-        finding("rival", Level::Now, &nodes, what)
-            .seen(Vec::from_iter(rivals).join("; "))
-            .todo(todo),
-    )
+    let seen = Vec::from_iter(rivals).join("; ");
+    Some(Finding::new("rival", Level::Now, &nodes, what, seen, todo))
 }
 
 /// Only a majority shows which replica is wrong.
@@ -55,7 +51,7 @@ pub(super) fn differing_replicas(survey: &Survey) -> Vec<Finding> {
         let what = "the members have different data, and no majority agrees on one version";
         let todo = "start any member that is down. Erase nothing before you have a backup of each \
                     node: beachctl --endpoints HOST:PORT backup --stale FILE";
-        return vec![finding(RULE, Level::Now, &nodes, what).seen(seen).todo(todo)];
+        return vec![Finding::new(RULE, Level::Now, &nodes, what, seen, todo)];
     }
 
     let describe = |node: u64| {
@@ -64,7 +60,7 @@ pub(super) fn differing_replicas(survey: &Survey) -> Vec<Finding> {
             "stop node {node}, and run beachd rejoin --data-dir DIR there, which keeps its data in a \
              subdirectory. Start it again, and run beachctl member replace {node}"
         );
-        finding(RULE, Level::Now, &[node], what).seen(seen.clone()).todo(todo)
+        Finding::new(RULE, Level::Now, &[node], what, seen.clone(), todo)
     };
     outliers.into_iter().map(describe).collect()
 }

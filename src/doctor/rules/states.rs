@@ -1,6 +1,5 @@
 //! The rules about a node that is out of service, and about the revisions of a later restore.
 
-use super::finding;
 use crate::survey::{Answer, Survey};
 use crate::{Finding, Level};
 use beachdb_base::new_history::NewHistory;
@@ -15,7 +14,7 @@ pub(super) fn out_of_service(_: &Survey, node: u64, answer: &Answer) -> Option<F
     };
     let what = format!("node {node} {what}, and serves no clients");
     let todo = answer.status.not_ready_reason.as_deref()?;
-    Some(finding(rule, Level::Now, &[node], what).seen(format!("its state is {state}")).todo(todo))
+    Some(Finding::new(rule, Level::Now, &[node], what, format!("its state is {state}"), todo))
 }
 
 /// The restore of an older backup would jump to a revision that this cluster has passed.
@@ -26,9 +25,6 @@ pub(super) fn revisions_ahead(survey: &Survey) -> Option<Finding> {
     let todo = format!(
         "check this node's time of day. If you restore a backup now, pass --bump-revision {lead} or more"
     );
-    Some(
-        finding("revisions_ahead", Level::Note, &[], what)
-            .seen(format!("they are {lead} revisions ahead"))
-            .todo(todo),
-    )
+    let seen = format!("they are {lead} revisions ahead");
+    Some(Finding::new("revisions_ahead", Level::Note, &[], what, seen, todo))
 }

@@ -1,6 +1,6 @@
 //! The rules about the time that a sync of the log takes.
 
-use super::{finding, network};
+use super::network;
 use crate::survey::{Answer, Histogram, Survey, time};
 use crate::{Finding, Level};
 use beachdb_base::trace::Stage;
@@ -73,7 +73,7 @@ pub(super) fn large_writes(_: &Survey, node: u64, answer: &Answer) -> Option<Fin
     let what = format!("large writes delay the other writes on node {node}");
     let seen = format!("a recent log sync wrote {} in {}", size(last.bytes), time(last.ns));
     let todo = "run beachctl clients to see who writes them, and slow down that client";
-    Some(finding("large_writes", Level::Soon, &[node], what).seen(seen).todo(todo))
+    Some(Finding::new("large_writes", Level::Soon, &[node], what, seen, todo))
 }
 
 /// How long the log syncs of a node took.
@@ -138,9 +138,8 @@ pub(super) fn stalled_recently(_: &Survey, node: u64, answer: &Answer) -> Option
     if longest_ms < HANGING_SYNC_MS || is_disk_urgent(answer) || network::is_resuming(answer) {
         return None;
     }
-    Some(
-        finding("disk_stall", Level::Note, &[node], format!("node {node}'s disk has just stalled"))
-            .seen(format!("a recent log sync took {}", time(longest_ms.saturating_mul(1_000_000))))
-            .todo("if this repeats, check the kernel's log, and find out what else uses this disk"),
-    )
+    let what = format!("node {node}'s disk has just stalled");
+    let seen = format!("a recent log sync took {}", time(longest_ms.saturating_mul(1_000_000)));
+    let todo = "if this repeats, check the kernel's log, and find out what else uses this disk";
+    Some(Finding::new("disk_stall", Level::Note, &[node], what, seen, todo))
 }
