@@ -74,7 +74,8 @@ pub fn run(port: u16, may_move: bool) -> Result<(), String> {
     }
     spawn(&state, move |state| proxy::serve_clients(state, &clients));
     let (writes, acknowledged) = mpsc::channel();
-    spawn(&state, move |state| web::serve(state, &browsers, token, commands, writes));
+    let web = web::Web { state: Arc::clone(&state), token, commands, writes };
+    std::thread::spawn(move || proxy::accept(&browsers, move |socket| web.answer(socket)));
     let dir = nodes.dir().to_owned();
     spawn(&state, move |state| visitor::follow(state, &dir, &acknowledged));
     let (frames, relayed) = mpsc::channel();
@@ -96,7 +97,8 @@ pub fn run(port: u16, may_move: bool) -> Result<(), String> {
             Some(failure) if !is_stopped.load(Ordering::Relaxed) => return Err(failure),
             _ => {}
         }
-        if !is_announced && (state.counts().acknowledged > 0 || started.elapsed() > START) {
+        let has_written = state.lock().counts.acknowledged > 0;
+        if !is_announced && (has_written || started.elapsed() > START) {
             is_announced = true;
             // A closed stdout is no reason to stop the nodes.
             drop(announce(&state, &nodes, &address, port));

@@ -133,7 +133,7 @@ pub fn run(state: &Arc<State>) {
                 result = load.check(&mut client);
                 checked_at = Instant::now();
             }
-            state.set_counts(load.counts);
+            state.lock().counts = load.counts;
             std::thread::sleep(POLL.saturating_sub(began.elapsed()));
         }
     }

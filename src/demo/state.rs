@@ -42,15 +42,17 @@ pub struct Counts {
     pub lost: u64,
 }
 
+/// What changes while the demo runs.
 #[derive(Default)]
-struct Shared {
+pub struct Shared {
     /// Of each node: its process, and whether it is isolated.
     nodes: [(Process, bool); 3],
-    load: (&'static str, u64),
-    counts: Counts,
-    frame: Option<Arc<str>>,
+    pub load: (&'static str, u64),
+    pub counts: Counts,
+    /// The last frame as a server-sent event, without its empty line.
+    pub frame: Option<Arc<str>>,
     /// The last write of a visitor, or null.
-    write: Value,
+    pub write: Value,
 }
 
 /// The ports, the nodes, the load, and the last frame.
@@ -64,7 +66,7 @@ impl State {
         Self { first_port, shared: Mutex::new(Shared { load: LOADS[1], ..Shared::default() }) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    pub fn lock(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -115,31 +117,6 @@ impl State {
             ("light", _) if has_isolated => ISOLATED_WRITES_PER_S,
             (_, writes_per_s) => writes_per_s,
         }
-    }
-
-    pub fn set_load(&self, load: (&'static str, u64)) {
-        self.lock().load = load;
-    }
-
-    pub fn counts(&self) -> Counts {
-        self.lock().counts
-    }
-
-    pub fn set_counts(&self, counts: Counts) {
-        self.lock().counts = counts;
-    }
-
-    /// The last frame as a server-sent event, without its empty line.
-    pub fn frame(&self) -> Option<Arc<str>> {
-        self.lock().frame.clone()
-    }
-
-    pub fn set_frame(&self, frame: Arc<str>) {
-        self.lock().frame = Some(frame);
-    }
-
-    pub fn set_write(&self, write: Value) {
-        self.lock().write = write;
     }
 
     /// The data of the event `demo`.

@@ -45,7 +45,7 @@ pub fn run(state: &State, relayed: &Receiver<Relayed>) {
         // A cluster is not healthy before its first election, which is no reason for a warning.
         has_formed |= items(&frame["findings"]).iter().all(|it| it["level"] != "now");
         if has_formed || started.elapsed() > START {
-            state.set_frame(format!("data: {frame}\n").into());
+            state.lock().frame = Some(format!("data: {frame}\n").into());
         }
     }
 }

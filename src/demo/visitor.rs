@@ -60,13 +60,13 @@ pub fn follow(state: &State, dir: &Path, writes: &Receiver<Write>) {
                 places[node.to_string()] = place;
             }
         }
-        state.set_write(json!({
+        state.lock().write = json!({
             "key": write.key,
             "value": write.value,
             "index": write.written.index.0,
             "seq": write.written.last_seq.0,
             "places": places,
-        }));
+        });
 
         if let Ok(next) = writes.recv_timeout(5 * POLL) {
             (write, places) = (next, json!({}));

@@ -5,7 +5,7 @@
 
 use crate::nodes::Action;
 use crate::state::{LOADS, NODES, State};
-use crate::{POLL, proxy, visitor};
+use crate::{POLL, visitor};
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
 use beachdb_etcd::http_connection::{
     Connection, Content, Head, Invalid, Response, Rules, Syntax, TEXT,
@@ -13,7 +13,7 @@ use beachdb_etcd::http_connection::{
 use beachdb_page::files::{self, HTML, INDEX, POLICY};
 use beachdb_page::lessons::Lesson;
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
@@ -47,26 +47,15 @@ impl Page {
     }
 }
 
-struct Web {
-    state: Arc<State>,
-    token: String,
-    commands: Sender<(Action, u64)>,
-    writes: Sender<visitor::Write>,
-}
-
-pub fn serve(
-    state: &Arc<State>,
-    listener: &TcpListener,
-    token: String,
-    commands: Sender<(Action, u64)>,
-    writes: Sender<visitor::Write>,
-) {
-    let web = Web { state: Arc::clone(state), token, commands, writes };
-    proxy::accept(listener, move |socket| web.answer(socket));
+pub struct Web {
+    pub state: Arc<State>,
+    pub token: String,
+    pub commands: Sender<(Action, u64)>,
+    pub writes: Sender<visitor::Write>,
 }
 
 impl Web {
-    fn answer(&self, mut socket: TcpStream) -> io::Result<()> {
+    pub fn answer(&self, mut socket: TcpStream) -> io::Result<()> {
         socket.set_read_timeout(Some(TIMEOUT))?;
         socket.set_write_timeout(Some(TIMEOUT))?;
         let mut connection = Connection::new(&RULES);
@@ -127,8 +116,7 @@ impl Web {
         let (action, argument) = path.strip_prefix("/demo/")?.split_once('/')?;
         let action = match action {
             "load" => {
-                let load = LOADS.into_iter().find(|(name, _)| *name == argument)?;
-                self.state.set_load(load);
+                self.state.lock().load = LOADS.into_iter().find(|(name, _)| *name == argument)?;
                 return Some(());
             }
             "kill" => Action::Kill,
@@ -153,9 +141,8 @@ impl Web {
                     socket.write_all(format!("event: demo\ndata: {demo}\n\n").as_bytes())?;
                     sent_demo = Some(demo);
                 }
-                if let Some(frame) =
-                    self.state.frame().filter(|new| sent_frame.as_ref() != Some(new))
-                {
+                let frame = self.state.lock().frame.clone();
+                if let Some(frame) = frame.filter(|new| sent_frame.as_ref() != Some(new)) {
                     socket.write_all(format!("{frame}\n").as_bytes())?;
                     sent_frame = Some(frame);
                 }
