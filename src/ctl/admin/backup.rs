@@ -51,7 +51,7 @@ pub fn run(session: &mut Session, args: &Backup) -> Result<(), Failure> {
         true => Destination::stdout()?,
         false => Destination::create(&args.file)?,
     };
-    let name = destination.name().to_owned();
+    let name = destination.name.clone();
     let (bytes, regions) = write(session, args, destination).map_err(explain)?;
 
     let content = match &regions[..] {

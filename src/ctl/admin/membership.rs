@@ -246,34 +246,25 @@ pub(super) fn make_voter(
                     .into(),
             ));
         }
-        MemberState::LiveVoter => {
-            return Ok((LogIndex(document.index), false));
-        }
+        MemberState::LiveVoter => return Ok((LogIndex(document.index), false)),
         MemberState::LiveLearner => {
             step(format!("node {node} has already been added, and is catching up"));
             None
         }
-        MemberState::Absent => match &args.peer {
-            Some(peer) => Some(peer.clone()),
-            None => {
-                return Err(Failure::Usage(format!(
-                    "node {node} is not a member, so its address is unknown: add --peer HOST:PORT"
-                )));
-            }
-        },
+        MemberState::Absent if args.peer.is_none() => {
+            return Err(Failure::Usage(format!(
+                "node {node} is not a member, so its address is unknown: add --peer HOST:PORT"
+            )));
+        }
+        MemberState::Absent => args.peer.clone(),
         MemberState::Unreachable => {
             let member = document.member(node.0).expect("only a member is unreachable");
             let incarnation = &member.incarnation;
-            let peer = match &args.peer {
-                Some(peer) => {
-                    check_address(session, node, peer)?;
-                    peer.clone()
-                }
-                None => {
-                    check_new_incarnation(session, &document, member)?;
-                    member.peer_address.clone()
-                }
-            };
+            match &args.peer {
+                Some(peer) => check_address(session, node, peer)?,
+                None => check_new_incarnation(session, &document, member)?,
+            }
+            let peer = args.peer.as_ref().unwrap_or(&member.peer_address).clone();
             let region =
                 session.global.region.map_or_else(String::new, |n| format!(" --region {n}"));
             step(format!(

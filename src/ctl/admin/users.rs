@@ -275,9 +275,8 @@ fn role_may(role: &RoleStatus) -> String {
             (start, end) => format!("{rights} from \"{start}\" to \"{end}\""),
         }
     });
-    Some(permissions.collect::<Vec<_>>().join(", "))
-        .filter(|may| !may.is_empty())
-        .unwrap_or_else(|| "-".into())
+    let may = permissions.collect::<Vec<_>>().join(", ");
+    if may.is_empty() { "-".into() } else { may }
 }
 
 /// Whether the cluster has regions, but lists them only after a login.

@@ -93,10 +93,8 @@ impl Input {
         match &self.content {
             Content::Memory(bytes) => Ok(Box::new(io::Cursor::new(Rc::clone(bytes)))),
             Content::File(file) => {
-                match file.try_clone().and_then(|mut it| it.rewind().map(|()| it)) {
-                    Ok(file) => Ok(Box::new(file)),
-                    Err(e) => Err(format!("cannot read {}: {e}", self.name)),
-                }
+                let file = file.try_clone().and_then(|mut it| it.rewind().map(|()| it));
+                Ok(Box::new(file.map_err(|e| format!("cannot read {}: {e}", self.name))?))
             }
         }
     }

@@ -15,7 +15,7 @@ use beachdb_proto::documents::{Document, Status};
 use std::collections::BTreeMap;
 
 /// The codes with which a node refuses the login or the expected cluster.
-pub const LOGIN_REFUSALS: [ErrorCode; 2] = [ErrorCode::AuthFailed, ErrorCode::WrongCluster];
+const LOGIN_REFUSALS: [ErrorCode; 2] = [ErrorCode::AuthFailed, ErrorCode::WrongCluster];
 
 /// Requests STATUS, STATS, and MEMBERS.
 fn documents(client: &mut Client) -> Result<Answer, ClientError> {
@@ -62,13 +62,6 @@ pub fn take_with_clients(session: &Session) -> Survey {
     take_by(session, documents_and_clients).0
 }
 
-/// Like [`take_with_clients`], followed by [`ask_without_login`].
-pub fn take_even_if_refused(session: &Session) -> Survey {
-    let (mut survey, refusing) = take_by(session, documents_and_clients);
-    ask_without_login(&mut survey, session, |node| refusing.contains(&node.endpoint));
-    survey
-}
-
 /// Also returns the endpoints that have replied with one of [`LOGIN_REFUSALS`].
 fn take_by(session: &Session, call: Call) -> (Survey, Vec<String>) {
     let mut refusing = Vec::new();
@@ -113,27 +106,25 @@ fn take_by(session: &Session, call: Call) -> (Survey, Vec<String>) {
     (survey, refusing)
 }
 
-/// If no node has answered, asks those that have refused the login or the expected cluster
-/// again without them. They may have formed a new cluster, which has no users.
-pub fn ask_without_login(
-    survey: &mut Survey,
-    session: &Session,
-    has_refused: impl Fn(&Node) -> bool,
-) {
+/// Like [`take_with_clients`]. If no node has answered, it asks those that have refused the login
+/// or the expected cluster again without them. They may have formed a new cluster without users.
+pub fn take_even_if_refused(session: &Session) -> Survey {
+    let (mut survey, refusing) = take_by(session, documents_and_clients);
     if survey.answers().next().is_some() {
-        return;
+        return survey;
     }
 
     let options = ClientOptions { login: None, cluster: String::new(), ..session.options(&[]) };
     for node in &mut survey.nodes {
         if let Err(refusal) = &node.answer
-            && has_refused(node)
+            && refusing.contains(&node.endpoint)
             && let Ok(answer) = ask_one(options.clone(), &node.endpoint, documents)
         {
             let answer = Answer { refusal: Some(refusal.clone()), ..answer };
             *node = Node::new(node.endpoint.clone(), None, Ok(answer));
         }
     }
+    survey
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::text::printable::invalid_reply;
 use beachdb_base::SequenceNumber;
 use beachdb_base::query::Query;
 use beachdb_base::timeline::{Moment, TimelineView};
-use beachdb_client::{Client, ClientError, ErrorCode};
+use beachdb_client::{Client, ClientError};
 use beachdb_proto::{Request, Response};
 use bytes::Bytes;
 
@@ -17,18 +17,8 @@ pub(crate) fn send<T>(
     query: &Query,
     decode: fn(&[u8]) -> Option<T>,
 ) -> Result<T, ClientError> {
-    match get(client, &query.key()) {
-        Ok(value) => decode(&value)
-            .ok_or_else(|| invalid_reply(client, "the reply to a query is not valid".into())),
-        Err(ClientError::Refused { endpoint, mut reply })
-            if reply.code == ErrorCode::ReservedKey =>
-        {
-            reply.message =
-                "this node's version does not support this command; upgrade the node".into();
-            Err(ClientError::Refused { endpoint, reply })
-        }
-        Err(error) => Err(error),
-    }
+    let value = get(client, &query.key())?;
+    decode(&value).ok_or_else(|| invalid_reply(client, "the reply to a query is not valid".into()))
 }
 
 /// The value of a reserved key.
@@ -39,17 +29,12 @@ pub(crate) fn get(client: &mut Client, key: &[u8]) -> Result<Bytes, ClientError>
     }
 }
 
-/// The [view](Query::Timeline) of `seq`. It is empty if the node is too old to have a timeline.
+/// The [view](Query::Timeline) of `seq`.
 pub(crate) fn timeline(
     client: &mut Client,
     seq: SequenceNumber,
 ) -> Result<TimelineView, ClientError> {
-    match send(client, &Query::Timeline(seq), |json| serde_json::from_slice(json).ok()) {
-        Err(error) if error.code() == Some(ErrorCode::ReservedKey) => {
-            Ok(TimelineView { whole: seq.0, ..TimelineView::default() })
-        }
-        other => other,
-    }
+    send(client, &Query::Timeline(seq), |json| serde_json::from_slice(json).ok())
 }
 
 /// The revision for a time, which is also printed.

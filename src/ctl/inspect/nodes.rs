@@ -105,14 +105,12 @@ fn other_members(answers: &[Answer<Document<Status>>]) -> Vec<(u64, String)> {
     // The endpoints may belong to several clusters or regions, which repeat the numbers.
     let mut seen: BTreeSet<(String, u64)> =
         documents().filter_map(|own| Some((cluster(own), own.node?))).collect();
-    let mut members: Vec<((String, u64), &str)> = documents()
-        .flat_map(|document| {
-            document
-                .members
-                .iter()
-                .map(move |member| ((cluster(document), member.node), &*member.client_address))
-        })
-        .collect();
+    let mut members = Vec::new();
+    for document in documents() {
+        for member in &document.members {
+            members.push(((cluster(document), member.node), &*member.client_address));
+        }
+    }
     let is_given = |address: &str| answers.iter().any(|answer| answer.endpoint == address);
     members.sort_by_key(|(id, address)| (id.clone(), !is_given(address), address.is_empty()));
     members.retain(|(id, address)| seen.insert(id.clone()) && !is_given(address));

@@ -37,10 +37,9 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
         Some(map) => RegionState::collect_all(session, map, collect::take),
         None => vec![RegionState { region: Region::whole(), survey: collect::take(session) }],
     };
-    let mut before = if map.is_some() {
-        collect_all()
-    } else {
-        vec![RegionState { region: Region::whole(), survey: first }]
+    let mut before = match map {
+        Some(_) => collect_all(),
+        None => vec![RegionState { region: Region::whole(), survey: first }],
     };
     let mut at = Instant::now();
     loop {

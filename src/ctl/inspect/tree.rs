@@ -32,9 +32,8 @@ pub fn picture(stats: &Stats) -> String {
     for (name, line) in lines {
         writeln!(out, "{name:<11} {line}").expect("a string takes everything");
     }
-    let history = history(engine);
-    if !history.is_empty() {
-        write!(out, "\n{history}").expect("a string takes everything");
+    if !engine.history.is_empty() {
+        out += &format!("\n{}", history(engine));
     }
     out
 }
@@ -200,9 +199,6 @@ fn writers(stats: &Stats) -> String {
 /// The last flushes and compactions, the newest last.
 fn history(engine: &Engine) -> String {
     let all = &engine.history;
-    if all.is_empty() {
-        return String::new();
-    }
     let head = ["LAST", "WHY", "SSTABLES", "READ", "WRITTEN", "MS"].map(str::to_owned).to_vec();
     let mut rows = vec![head];
     for work in &all[all.len().saturating_sub(HISTORY)..] {

@@ -87,15 +87,9 @@ fn read(
     // What the key had when the history started.
     let before = client.get_at(key, floor.min(last))?.filter(|found| found.seq < floor);
     if let Some(found) = before {
-        let seq = found.seq;
-        let value = found.value;
-        let kind = ChangeKind::Put {
-            value,
-            version: 0,
-            created: SequenceNumber::ZERO,
-            lease: Default::default(),
-        };
-        versions.push_back(Change { seq, key: key.to_vec().into(), kind });
+        let (created, lease) = Default::default();
+        let kind = ChangeKind::Put { value: found.value, version: 0, created, lease };
+        versions.push_back(Change { seq: found.seq, key: key.to_vec().into(), kind });
     }
     let mut from = floor;
     // A watch would wait for a change after those that the sstables have.

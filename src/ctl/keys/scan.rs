@@ -13,7 +13,6 @@ use beachdb_base::batch::prefix_end;
 use beachdb_client::{ClientError, ErrorCode, OpResult, ScanOptions, Txn, TxnOp, TxnResult};
 use beachdb_proto::text;
 use serde_json::json;
-use std::cmp::Ordering;
 use std::io::{self, BufWriter, Write};
 
 pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
@@ -23,19 +22,13 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     };
     let start = bytes("START", &args.start)?;
     let end = bytes("END", &args.end)?;
-    if !end.is_empty() {
-        let order = "START is the smaller key, even with --reverse";
-        match start.cmp(&end) {
-            Ordering::Less => {}
-            // A program that reads range by range may come to this.
-            Ordering::Equal => {
-                eprintln!("beachctl: START and END are equal, so the range is empty")
-            }
-            Ordering::Greater => {
-                let why = "END is less than START";
-                return Err(Failure::Usage(format!("{why}: {order}")));
-            }
-        }
+    if !end.is_empty() && end < start {
+        let why = "END is less than START: START is the smaller key, even with --reverse";
+        return Err(Failure::Usage(why.into()));
+    }
+    // A program that reads range by range may come to this.
+    if !end.is_empty() && end == start {
+        eprintln!("beachctl: START and END are equal, so the range is empty");
     }
     let prefix = args.prefix.is_some().then(|| bytes("PREFIX", &args.prefix)).transpose()?;
     let options = ScanOptions { start, end, prefix, ..options(listing, args.keys_only) };
@@ -144,13 +137,10 @@ fn print(session: &mut Session, mut options: ScanOptions, how: &Listing) -> Resu
     let mut count = 0u64;
     let mut line = Vec::new();
     for entry in entries.by_ref() {
-        let entry = match entry {
-            Ok(entry) => entry,
-            Err(e) => {
-                out.flush()?;
-                return Err(e.into());
-            }
-        };
+        if entry.is_err() {
+            out.flush()?;
+        }
+        let entry = entry?;
         count += 1;
         if how.count {
             continue;

@@ -5,15 +5,11 @@ use beachdb_proto::text;
 /// Appends bytes as text for a line of output: printable ASCII as it is, a backslash doubled, the
 /// rest `\xNN`. [`text::unescape`] gives the same bytes back.
 pub fn show_into(out: &mut Vec<u8>, bytes: &[u8]) {
-    for piece in bytes.split_inclusive(|b| *b == b'"') {
-        let (quote, plain) = match piece.split_last() {
-            Some((b'"', plain)) => (true, plain),
-            _ => (false, piece),
-        };
-        text::escape_into(out, plain);
-        if quote {
+    for (at, plain) in bytes.split(|b| *b == b'"').enumerate() {
+        if at > 0 {
             out.push(b'"');
         }
+        text::escape_into(out, plain);
     }
 }
 

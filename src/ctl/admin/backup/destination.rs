@@ -16,7 +16,7 @@ use tempfile::TempPath;
 pub(super) struct Destination {
     file: File,
     /// Its name in messages.
-    name: String,
+    pub name: String,
     bytes: u64,
     /// `None` for standard output.
     rename: Option<Rename>,
@@ -67,10 +67,6 @@ impl Destination {
         let (file, from) = temporary?.into_parts();
         let rename = Rename { _removal: removal::on_signal(&from), from, to: path.to_owned() };
         Ok(Self { file, name, bytes: 0, rename: Some(rename) })
-    }
-
-    pub fn name(&self) -> &str {
-        &self.name
     }
 
     /// Makes the backup durable under its name, and returns its length.

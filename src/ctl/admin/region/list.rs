@@ -46,9 +46,9 @@ pub(super) fn run(session: &mut Session) -> Result<(), Failure> {
             .and_then(|engine| Some(engine.table_bytes? + engine.memtable_bytes?))
             .unwrap_or(0);
         let writes = state.writes_per_s().round() as u64;
-        problems.extend(
-            leader.is_none().then(|| format!("region {} has no leader that answers", region.id)),
-        );
+        if leader.is_none() {
+            problems.push(format!("region {} has no leader that answers", region.id));
+        }
         problems.extend(missing.iter().map(|node| {
             format!("the replica of region {} on node {node} is down or missing; if the node runs, use beachctl region repair", region.id)
         }));

@@ -179,13 +179,11 @@ pub(super) fn relocate(session: &mut Session, args: &Move) -> Result<(), Failure
             anchor.region.address_of(id, &anchor.client_address).filter(|_| hosted.contains(&id))
         })
     };
-    match address_of_old
-        .or_else(by_anchor)
-        .map(|address| drop_replica(session, &after, from, &address))
-    {
-        Some(Ok(())) => {}
-        Some(Err(failure)) => {
-            failed.push(format!("node {from} has not deleted its old replica: {failure}"))
+    match address_of_old.or_else(by_anchor) {
+        Some(address) => {
+            if let Err(failure) = drop_replica(session, &after, from, &address) {
+                failed.push(format!("node {from} has not deleted its old replica: {failure}"));
+            }
         }
         None if Anchor::find(&states, from, id).is_some() => {}
         None => eprintln!(

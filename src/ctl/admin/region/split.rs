@@ -110,10 +110,9 @@ fn slowly(client: &mut Client, request: RegionRequest<'_>) -> Result<Written, Cl
 /// Has each member check the split, the leader first. Returns the leader's answer.
 fn check(session: &Session, state: &RegionState, key: &[u8]) -> Result<Written, Failure> {
     let refused = |why: String| Failure::NotServed(format!("{why}; nothing was changed"));
-    let (leader, _) = state
-        .survey
-        .leader()
-        .ok_or_else(|| refused(format!("region {} has no leader that answers", state.region.id)))?;
+    let Some((leader, _)) = state.survey.leader() else {
+        return Err(refused(format!("region {} has no leader that answers", state.region.id)));
+    };
     if let Some(member) = state.members().iter().find(|member| !state.has_replica(member)) {
         return Err(refused(format!(
             "node {} does not answer, but every member must take part in a split",
