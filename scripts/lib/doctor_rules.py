@@ -18,13 +18,13 @@ def rules_with_commands() -> set[str]:
     source = "".join(file.read_text() for file in [doctor / "rules.rs", *sorted((doctor / "rules").rglob("*.rs"))])
     source = re.sub(r"^ *//.*\n", "", source, flags=re.MULTILINE)
     items = [(item["function"] or item["constant"], item[0]) for item in ITEM.finditer(source)]
-    checks = [(name, text) for name, text in items if name != "finding" and re.search(r"\bfinding\(", text)]
+    checks = [(name, text) for name, text in items if "Finding::new(" in text]
     helpers = [item for item in items if item not in checks]
 
     rules: set[str] = set()
     for name, text in checks:
         # A function that does not pass the rule's name as a literal has it in a constant or a `match`.
-        names = re.findall(r'\bfinding\(\s*"(\w+)"', text) or re.findall(r'"(\w+)"', text)
+        names = re.findall(r'Finding::new\(\s*"(\w+)"', text) or re.findall(r'"(\w+)"', text)
         if not names:
             sys.exit(f"FAILED: cannot find the name of the rule in doctor's function {name}")
         used = [helper for helper_name, helper in helpers if helper_name != "name_region" and re.search(rf"\b{helper_name}[(}}]", text)]
