@@ -157,13 +157,9 @@ type ReadAnswer = Box<dyn FnOnce() -> Result<Answer, ReadFault> + Send>;
 /// Reads all answers that are missing. Blocks on the disk.
 pub type ReadAnswers = Box<dyn FnOnce() -> Result<Answers, ReadFault> + Send>;
 
-/// The result of an attempt to judge.
-pub enum Step<T> {
-    /// Memory has all facts.
-    Decided(T),
-    /// Call [`TxnFacts::add`] with what this reads, and try again.
-    Read(ReadAnswers),
-}
+/// The result of an attempt to judge. After `Err`, call [`TxnFacts::add`] with what it reads, and
+/// try again.
+pub type Step<T> = Result<T, ReadAnswers>;
 
 impl TxnFacts {
     /// Judges `txn`, which may be [large](beachdb_base::batch::WriteBatch::large_txn). `values` are
@@ -176,7 +172,7 @@ impl TxnFacts {
         before: &Before<'_>,
     ) -> Step<TxnVerdict> {
         if let Some(read) = self.continue_ranges(is_large, before) {
-            return Step::Read(read);
+            return Err(read);
         }
         #[cfg(test)]
         {
@@ -191,9 +187,9 @@ impl TxnFacts {
             Err(refusal) => Ok(Err(refusal)),
         });
         let searched = state.searched.take();
-        let step = match verdict {
-            _ if state.size.is_too_large() => Step::Decided(Err(TxnRefusal::TooManyKeys)),
-            Ok(verdict) => Step::Decided(verdict),
+        let step: Step<TxnVerdict> = match verdict {
+            _ if state.size.is_too_large() => Ok(Err(TxnRefusal::TooManyKeys)),
+            Ok(verdict) => Ok(verdict),
             Err(Missing) => {
                 let needed = state.reads.len();
                 // The job also reads the versions that may be needed after the compares.
@@ -201,7 +197,7 @@ impl TxnFacts {
                 let Attempt { reads, advanced, unfinished, .. } = state;
                 self.add(Answers(advanced));
                 self.unfinished = Unfinished::new(unfinished);
-                Step::Read(Box::new(move || read_all(reads, needed)))
+                Err(Box::new(move || read_all(reads, needed)))
             }
         };
         if let Some(lease) = searched {
@@ -222,14 +218,14 @@ impl TxnFacts {
             found => found.map(|found| found.map(|version| version.modified)),
         };
         if let Ok(failed) = conditions::first_failed(batch, present) {
-            return Step::Decided(failed);
+            return Ok(failed);
         }
 
         // The job also reads the keys of the other conditions.
         state.reads.clear();
         batch.conditions().for_each(|condition| drop(state.version(condition.key)));
         let reads = state.reads;
-        Step::Read(Box::new(move || read_all(reads, 1)))
+        Err(Box::new(move || read_all(reads, 1)))
     }
 
     /// The outcome that the session of a retry has kept.
@@ -239,10 +235,10 @@ impl TxnFacts {
         let key = write.outcome_key();
         let Ok(value) = state.value(&key) else {
             let reads = state.reads;
-            return Step::Read(Box::new(move || read_all(reads, usize::MAX)));
+            return Err(Box::new(move || read_all(reads, usize::MAX)));
         };
         let stored = StoredOutcome::decode(&key, write.sequence, &value);
-        Step::Decided(stored.expect("each row was checked when it was written or loaded"))
+        Ok(stored.expect("each row was checked when it was written or loaded"))
     }
 
     /// Drops the answers for an entry that is decided.
@@ -664,8 +660,8 @@ mod tests {
                 false,
                 &Before { machine, recent: None, leases, at, oldest: at, max_tombstones: 0 },
             ) {
-                Step::Decided(verdict) => return Ok(verdict),
-                Step::Read(read) => facts.add(read()?),
+                Ok(verdict) => return Ok(verdict),
+                Err(read) => facts.add(read()?),
             }
         }
     }
@@ -714,10 +710,10 @@ mod tests {
         let plan = loop {
             jobs += 1;
             match facts.plan(&txn, &[], true, &before) {
-                Step::Decided(verdict) => break verdict.unwrap().plan,
+                Ok(verdict) => break verdict.unwrap().plan,
                 // The apply step drops a job if one that reads ahead is running.
-                Step::Read(_) if jobs % 5 == 0 => {}
-                Step::Read(read) => facts.add(read().unwrap()),
+                Err(_) if jobs % 5 == 0 => {}
+                Err(read) => facts.add(read().unwrap()),
             }
         };
         assert_eq!(plan.summary.deleted, [1; RANGES]);
@@ -755,8 +751,8 @@ mod tests {
         let mut jobs = 0;
         let plan = loop {
             match facts.plan(&txn, &[], true, &before) {
-                Step::Decided(verdict) => break verdict.unwrap().plan,
-                Step::Read(read) => facts.add(read().unwrap()),
+                Ok(verdict) => break verdict.unwrap().plan,
+                Err(read) => facts.add(read().unwrap()),
             }
             jobs += 1;
         };

@@ -55,13 +55,9 @@ impl Judge {
     }
 
     fn decided<T>(&mut self, step: Step<T>) -> Result<T, ReadAnswers> {
-        match step {
-            Step::Decided(result) => {
-                self.facts.forget_answers();
-                Ok(result)
-            }
-            Step::Read(read) => Err(read),
-        }
+        let result = step?;
+        self.facts.forget_answers();
+        Ok(result)
     }
 
     /// A snapshot replaced the state.
@@ -153,17 +149,17 @@ impl Judge {
         let values = txn.values(&entry.payload);
         let mut step = self.facts.plan(&txn, &values, batch.is_large_txn(), &state.before());
         if let Some(user) = batch.lease_user()
-            && let Step::Decided(Ok(decision)) = &step
+            && let Ok(Ok(decision)) = &step
         {
             let leases = decision.plan.attached().map(|(_, lease)| lease);
             // No user has a name that is not text.
             match self.first_foreign(state, str::from_utf8(user).unwrap_or_default(), leases) {
                 Ok(None) => {}
-                Ok(Some(lease)) => step = Step::Decided(Err(TxnRefusal::ForeignLease(lease))),
-                Err(read) => step = Step::Read(read),
+                Ok(Some(lease)) => step = Ok(Err(TxnRefusal::ForeignLease(lease))),
+                Err(read) => step = Err(read),
             }
         }
-        if matches!(step, Step::Read(_)) {
+        if step.is_err() {
             self.decoded.keep(entry.index, &entry.payload, &txn);
         }
         Ok(Judged::Txn { verdict: self.decided(step)?, uses_leases: txn.uses_leases() })
@@ -177,10 +173,7 @@ impl Judge {
         leases: impl Iterator<Item = LeaseId>,
     ) -> Result<Option<LeaseId>, ReadAnswers> {
         let who = (state.rows.users(), user);
-        match self.lease_rights.first_foreign(&mut self.facts, &state.before(), who, leases) {
-            Step::Decided(foreign) => Ok(foreign),
-            Step::Read(read) => Err(read),
-        }
+        self.lease_rights.first_foreign(&mut self.facts, &state.before(), who, leases)
     }
 
     /// Keeps the knowledge of attachments up to date with an entry that was applied.

@@ -34,13 +34,12 @@ impl LeaseRights {
             if !is_ownerless || self.0.get(&id).is_some_and(|known| known.contains(user)) {
                 continue;
             }
-            match facts.all_keys_pass(id, before, |key| users.may_write(user, key)) {
-                Step::Decided(true) => drop(self.0.entry(id).or_default().insert(user.into())),
-                Step::Decided(false) => return Step::Decided(Some(id)),
-                Step::Read(read) => return Step::Read(read),
+            if !facts.all_keys_pass(id, before, |key| users.may_write(user, key))? {
+                return Ok(Some(id));
             }
+            self.0.entry(id).or_default().insert(user.into());
         }
-        Step::Decided(None)
+        Ok(None)
     }
 
     /// A transaction was applied. It may have attached keys that other users may not write.

@@ -162,10 +162,10 @@ impl TxnFacts {
     /// The attachments and keys of these leases.
     pub fn keys_of(&mut self, ids: &[LeaseId], before: &Before<'_>) -> Step<Vec<Ending>> {
         if let Some(read) = self.search(ids, before) {
-            return Step::Read(read);
+            return Err(read);
         }
         let mut take = |id| self.attachments.remove(&id).expect("it is complete").into_ending(id);
-        Step::Decided(ids.iter().map(|id| take(*id)).collect())
+        Ok(ids.iter().map(|id| take(*id)).collect())
     }
 
     /// Whether all keys of a lease pass a test.
@@ -182,10 +182,10 @@ impl TxnFacts {
         let tested = if read.is_some() { SLICE_KEYS } else { usize::MAX };
         let all_pass = keys.iter().take(tested).all(|key| passes(key));
         match read {
-            Some(read) if all_pass => Step::Read(read),
+            Some(read) if all_pass => Err(read),
             _ => {
                 self.attachments.remove(&id);
-                Step::Decided(all_pass)
+                Ok(all_pass)
             }
         }
     }

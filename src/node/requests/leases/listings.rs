@@ -17,7 +17,7 @@ use beachdb_base::LeaseId;
 use beachdb_base::limits::{MAX_REQUEST_LEASES, READ_TURN_BYTES};
 use beachdb_env::Lane;
 use beachdb_proto::{ErrorCode, LeaseReply, Refusal, Response};
-use beachdb_store::txn::{Step, TxnFacts};
+use beachdb_store::txn::TxnFacts;
 use std::rc::Rc;
 
 /// Serves a read of leases from what is applied now.
@@ -50,8 +50,8 @@ async fn by_its_keys(ticket: &Slot, id: LeaseId, with_keys: bool) -> Result<Leas
     let mut facts = TxnFacts::default();
     let leases = loop {
         match with(|cx| facts.keys_of(&[id], &cx.replica.state_at(seq, seq))) {
-            Step::Decided(leases) => break leases,
-            Step::Read(read) => {
+            Ok(leases) => break leases,
+            Err(read) => {
                 let found = tasks::job(Lane::Read, read).await;
                 facts.add(found.map_err(|fault| with(|cx| failed(cx, ticket, &fault)))?);
             }

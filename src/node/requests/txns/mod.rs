@@ -36,8 +36,8 @@ use beachdb_proto::{Effect, ErrorCode, Refusal, Response, found_bytes};
 use beachdb_store::apply::txn_refusal;
 use beachdb_store::kv::{DiskRead, Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
 use beachdb_store::session::{KeptTxn, SessionOutcome};
+use beachdb_store::txn::TxnFacts;
 use beachdb_store::txn::decoded::DecodedTxn;
-use beachdb_store::txn::{Step, TxnFacts};
 use bytes::Bytes;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -195,8 +195,8 @@ impl<'a> Reader<'a> {
                 facts.plan(self.txn, &[], self.txn.is_large, &state)
             });
             match step {
-                Step::Decided(decision) => break decision.map_err(txn_refusal)?.plan.summary,
-                Step::Read(read) => facts.add(read_disk(self.ticket, read).await?),
+                Ok(decision) => break decision.map_err(txn_refusal)?.plan.summary,
+                Err(read) => facts.add(read_disk(self.ticket, read).await?),
             }
         };
 
