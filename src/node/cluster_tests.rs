@@ -48,7 +48,6 @@ use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_proto::{AdminRequest, Effect as Outcome, ErrorReply, Opcode, Staleness};
-use beachdb_raft::LogStore;
 use beachdb_raft::Role;
 
 fn learner(replica: ReplicaId) -> Member {

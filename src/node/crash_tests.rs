@@ -21,7 +21,6 @@ use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_proto::{AdminRequest, Effect as Outcome, Opcode, ScanRange, ScanRequest};
-use beachdb_raft::LogStore;
 use std::collections::BTreeMap;
 
 type State = BTreeMap<Vec<u8>, Vec<u8>>;

@@ -6,7 +6,7 @@ use crate::{Bootstrap, Event, LinkStatus, NodeConfig, PeerFacts};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::sim::CrashKind;
 use beachdb_raft::message::{Append, Body};
-use beachdb_raft::{LogStore, LogView, Message, Role};
+use beachdb_raft::{LogView, Message, Role};
 use beachdb_raft_log::RaftLog;
 use std::collections::BTreeMap;
 

@@ -22,7 +22,6 @@ use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_raft::HardState;
-use beachdb_raft::LogStore;
 use beachdb_raft::Role;
 use beachdb_raft::{Entry, IoId, LogView, Persist};
 use beachdb_raft_log::{LogImage, RaftLog};

@@ -135,7 +135,7 @@ pub enum Event {
     /// `Installed`, after [`Event::SnapshotInstalled`].
     ReplyToChunk { to: ReplicaId, reply: SnapshotReply },
     /// Follower's driver: the state machine now has the state of the snapshot, durably. The log was
-    /// [reset](super::LogStore::reset) if it did not contain (index, term). The log view includes
+    /// reset if it did not contain (index, term). The log view includes
     /// this. `reply` has the leader, and the message that reports the installation to it.
     SnapshotInstalled {
         index: LogIndex,

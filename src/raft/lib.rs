@@ -62,7 +62,7 @@
 //! `docs/internals/bug-classes.md`.
 //!
 //! ```text
-//!  Tick, Propose, Read ──►┌────────────┐──► Persist ───► LogStore ─► Lane::Log ─► Persisted(io)
+//!  Tick, Propose, Read ──►┌────────────┐──► Persist ───► RaftLog ──► Lane::Log ─► Persisted(io)
 //!  Persisted(io) ────────►│ Raft::step │──► Send{after} ► when durable ─► the other replicas
 //!  Message ──────────────►│            │──► Apply ─────► state machine
 //!                         └────────────┘──► ReadReady ─► answer the waiting reads
@@ -212,7 +212,7 @@ pub use api::{Action, Change, Config, Event, Parameters, ProposeError, Role, Sta
 /// Ids, times, and memberships, which calls of this crate take.
 pub use beachdb_base as base;
 pub use beachdb_base::raft_message as message;
-pub use log::{DurableGroup, LogOutcome, LogStats, LogStore, LogView, ReadEntries, take_entries};
+pub use log::{DurableGroup, LogOutcome, LogStats, LogView, ReadEntries, take_entries};
 pub use message::{Entry, Message, ReadId};
 pub use progress::ProgressState;
 pub use status::{FollowerStatus, RaftStatus};

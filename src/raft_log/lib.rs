@@ -25,7 +25,7 @@
 //!
 //! What it does not do: it does not decide what is committed, nor when to release, and it does not
 //! judge whether its entries fit the engine's applied (index, term): the node does, and calls
-//! [`LogStore::reset`].
+//! [`RaftLog::reset`].
 //!
 //! This crate is internal to BeachDB. Its API may change in any release.
 
@@ -55,8 +55,8 @@ use beachdb_base::limits::MAX_STORED_INDEX;
 use beachdb_base::{ClusterUid, LogIndex, Membership, MembershipHistory, Nanos, Term};
 use beachdb_env::{Completion, Disk, Env, JobId, Lane, OpenMode};
 use beachdb_raft::{
-    DurableGroup, Entry, HardState, IoId, LogOutcome, LogStats, LogStore, LogView, Persist,
-    ReadEntries, take_entries,
+    DurableGroup, Entry, HardState, IoId, LogOutcome, LogStats, LogView, Persist, ReadEntries,
+    take_entries,
 };
 use beachdb_wal::recovery::Visit;
 use beachdb_wal::segment::SegmentReader;
@@ -99,11 +99,11 @@ pub struct RaftLogRecovery {
     /// Index and term of the last entry (or the baseline).
     pub last: (LogIndex, Term),
     /// The memberships from the baseline on, each with the index of the entry that set it, oldest
-    /// first. Empty in a log that was never begun ([`LogStore::bootstrap`]).
+    /// first. Empty in a log that was never begun ([`RaftLog::bootstrap`]).
     pub memberships: Vec<(LogIndex, Membership)>,
     /// No later entry changes users.
     pub users_changed: LogIndex,
-    /// The cluster that the log belongs to ([`LogStore::set_cluster`]).
+    /// The cluster that the log belongs to ([`RaftLog::set_cluster`]).
     pub cluster: ClusterUid,
     /// What the recovery of the record log found and did.
     pub report: RecoveryReport,
@@ -441,10 +441,10 @@ impl LogView for RaftLog {
     }
 }
 
-impl LogStore for RaftLog {
-    type Error = RaftLogError;
-
-    fn submit(&mut self, persist: Persist) {
+/// Write access. No method blocks: writes and syncs run as jobs in the log's lane, one at a time.
+impl RaftLog {
+    /// Adds to the pending group; memory only. Panics when the entries do not follow on the log.
+    pub fn submit(&mut self, persist: Persist) {
         let before = self.writer.last_append();
         if let Some(state) = persist.hard_state {
             self.hard_state = state;
@@ -463,7 +463,9 @@ impl LogStore for RaftLog {
         self.unfinished.push_back((persist.io, self.writer.last_append()));
     }
 
-    fn kick(&mut self) {
+    /// Starts the job of the pending group, if there is one and no other is in flight. Called at
+    /// the end of every turn of the loop and after every completion.
+    pub fn kick(&mut self) {
         if self.in_flight.is_some() {
             return;
         }
@@ -481,7 +483,10 @@ impl LogStore for RaftLog {
         self.keep_spares();
     }
 
-    fn job_done(&mut self, done: Completion) -> Result<LogOutcome, RaftLogError> {
+    /// Handles a completed job. It does *not* start the next group. The caller first submits the
+    /// writes that result from the completion, and then calls [`RaftLog::kick`].
+    /// After an error the log is unusable: stop the process.
+    pub fn job_done(&mut self, done: Completion) -> Result<LogOutcome, RaftLogError> {
         let flight = self.in_flight.take_if(|flight| flight.job == done.id);
         if flight.is_none() && !self.maintenance.remove(&done.id) {
             return Ok(LogOutcome::NotMine(done));
@@ -496,7 +501,14 @@ impl LogStore for RaftLog {
         }
     }
 
-    fn read_job(&self, lo: LogIndex, hi: LogIndex, max_bytes: usize) -> ReadEntries<RaftLogError> {
+    /// A job that reads entries back from the disk, with the bounds of [`LogView::entries`].
+    /// All of `lo..=hi` must be durable and in the log.
+    pub fn read_job(
+        &self,
+        lo: LogIndex,
+        hi: LogIndex,
+        max_bytes: usize,
+    ) -> ReadEntries<RaftLogError> {
         assert!(
             self.shape.contains(lo) && lo <= hi && hi < self.durable_below,
             "entries {lo} to {hi} are not all durable in the log"
@@ -522,13 +534,17 @@ impl LogStore for RaftLog {
         })
     }
 
-    fn applied_to(&mut self, index: LogIndex) {
+    /// Says that everything up to `index` is applied: its entries may leave memory (they stay on
+    /// disk).
+    pub fn applied_to(&mut self, index: LogIndex) {
         self.applied = self.applied.max(index);
         self.committed.applied_to(index);
         self.trim_tail();
     }
 
-    fn release_to(&mut self, index: LogIndex) {
+    /// Releases the entries up to `index`: a job recycles or deletes the whole segments below it.
+    /// `index` must be durable and applied. An index that is lower than before is ignored.
+    pub fn release_to(&mut self, index: LogIndex) {
         let Some(term) = self.shape.term(index).filter(|_| self.shape.contains(index)) else {
             return;
         };
@@ -544,12 +560,16 @@ impl LogStore for RaftLog {
         self.release = Some((index, id));
     }
 
-    fn index_before_bytes(&self, through: LogIndex, bytes: u64) -> LogIndex {
+    /// The index after which the entries up to `through` take about `bytes` on the disk; 0 if all
+    /// of them take less.
+    pub fn index_before_bytes(&self, through: LogIndex, bytes: u64) -> LogIndex {
         let used = self.writer.segment_files().map(|(id, _, used)| (id, used)).collect();
         self.shape.index_before_bytes(through, bytes, &used)
     }
 
-    fn retire_segments(&mut self) -> LogIndex {
+    /// Continues the log in a new file, and never reuses the present ones. Returns the index whose
+    /// [release](RaftLog::release_to) deletes them.
+    pub fn retire_segments(&mut self) -> LogIndex {
         // A segment may hold truncated entries, whose indexes are above the last one.
         let highest = LogIndex(self.writer.retire_segments());
 
@@ -560,7 +580,13 @@ impl LogStore for RaftLog {
         highest.max(self.shape.last().0)
     }
 
-    fn reset(&mut self, baseline: (LogIndex, Term), membership: (LogIndex, Membership)) {
+    /// Discards all entries, because a snapshot at `baseline` was installed. The log continues
+    /// after `baseline`, which must not be below the current one, and keeps its hard state.
+    /// `membership` is the one in force at `baseline`, with the index of the entry that set it.
+    ///
+    /// Groups may be in flight; their [`IoId`]s still complete in order. The reset becomes durable
+    /// with the next submission, and precedes it in the log.
+    pub fn reset(&mut self, baseline: (LogIndex, Term), membership: (LogIndex, Membership)) {
         let now = self.shape.baseline().0;
         assert!(baseline.0 >= now, "a reset to {} in a log from {now}", baseline.0);
         // A crash keeps a prefix of these records. The baseline is last, so that old entries or
@@ -581,48 +607,89 @@ impl LogStore for RaftLog {
         self.release = Some((baseline.0, id));
     }
 
-    fn set_first_members(&mut self, membership: (LogIndex, Membership)) {
+    /// A snapshot was installed whose last entry is `at`, with the membership in force there and
+    /// the index of the entry that set it. A log that holds this entry keeps it and what follows
+    /// (pitfall 23); any other is [reset](RaftLog::reset). Returns whether it was.
+    pub fn installed(&mut self, at: (LogIndex, Term), membership: (LogIndex, Membership)) -> bool {
+        let is_held = self.term(at.0) == Some(at.1);
+        if is_held {
+            self.applied_to(at.0);
+            self.set_first_members(membership);
+        } else {
+            self.reset(at, membership);
+        }
+        !is_held
+    }
+
+    /// The members of the cluster before any entry changed them. The log of a node that joins does
+    /// not know them, and no entry has them. Ignored when an entry set `membership`. Becomes
+    /// durable as after a [reset](RaftLog::reset).
+    pub fn set_first_members(&mut self, membership: (LogIndex, Membership)) {
         if self.memberships.set_first(membership.clone()) {
             self.append_membership(&membership);
         }
     }
 
-    fn committed(&self) -> Option<LogIndex> {
+    /// How far the log is committed for certain: as far as it was [applied](RaftLog::applied_to),
+    /// and after a restart as far as the disk recorded that. `None`: the log has entries, and no
+    /// record says how many of them are committed.
+    pub fn committed(&self) -> Option<LogIndex> {
         self.committed.known()
     }
 
-    fn set_cluster(&mut self, cluster: ClusterUid) {
+    /// Records the cluster that this log belongs to. The record survives resets. It becomes durable
+    /// with the next submission, and precedes it in the log.
+    pub fn set_cluster(&mut self, cluster: ClusterUid) {
         self.append_state(SLOT_CLUSTER, &encode_cluster(cluster));
     }
 
-    fn use_reserve(&mut self) {
+    /// The first membership of a cluster, before anything else is in the log; empty: this node
+    /// waits to be added.
+    pub fn bootstrap(&mut self, membership: Membership) {
+        assert_eq!(self.last(), (LogIndex::ZERO, Term::ZERO), "the log has a beginning");
+        self.reset((LogIndex::ZERO, Term::ZERO), (LogIndex::ZERO, membership));
+    }
+
+    /// Lets the next group use the space held back for a full disk. For writes that free space
+    /// (deletes).
+    pub fn use_reserve(&mut self) {
         self.writer.use_reserve();
     }
 
-    fn allow_spares(&mut self, budget: Option<u64>) -> u64 {
+    /// Sets how much space the log may allocate in advance for spare segments. `None` means that
+    /// space is short, and a job frees the spares. Returns the number of segments that it frees.
+    pub fn allow_spares(&mut self, budget: Option<u64>) -> u64 {
         let spares = self.writer.spare_segments();
         let Some(job) = self.writer.allow_spares(budget) else { return 0 };
         self.submit_maintenance(job);
         spares as u64
     }
 
-    fn close(&mut self) {
+    /// Asks for the clean end: once nothing is pending, the next [`RaftLog::kick`] writes and
+    /// syncs a final watermark, and [`LogOutcome::Closed`] comes back. Nothing may be submitted
+    /// after it.
+    pub fn close(&mut self) {
         self.closing = true;
     }
 
-    fn in_flight(&self) -> Option<u64> {
+    /// The number of the group in flight, counted since the log was opened; `None` while the log is
+    /// at rest.
+    pub fn in_flight(&self) -> Option<u64> {
         self.in_flight.is_some().then_some(self.syncs)
     }
 
-    fn live_bytes(&self) -> u64 {
+    /// [`LogStats::live_bytes`] alone: cheap enough for every completion.
+    pub fn live_bytes(&self) -> u64 {
         self.writer.live_bytes()
     }
 
-    fn segments(&self) -> Vec<u64> {
+    /// The ids of the segments in use. Each has a file.
+    pub fn segments(&self) -> Vec<u64> {
         self.writer.segment_files().map(|(id, ..)| id).collect()
     }
 
-    fn stats(&self) -> LogStats {
+    /// Sizes for STATUS.
+    pub fn stats(&self) -> LogStats {
         LogStats {
             first_index: self.shape.first().0,
             last_index: self.shape.last().0.0,

@@ -147,7 +147,7 @@ impl RaftLog {
     }
 
     /// Writes and syncs what was submitted, and the clean end, on this thread. For a log that was
-    /// never [kicked](beachdb_raft::LogStore::kick). Blocks.
+    /// never [kicked](Self::kick). Blocks.
     ///
     /// # Errors
     /// I/O errors; a full disk is one. A prefix of what was submitted may be in the log then, in

@@ -45,7 +45,7 @@ use beachdb_proto::frame::{
 use beachdb_proto::inline::InlineCommand;
 use beachdb_proto::peer::{self, PeerFrame};
 use beachdb_proto::{REPLY_BIT, Request, Response, classify, inline};
-use beachdb_raft::{LogStore, LogView};
+use beachdb_raft::LogView;
 use beachdb_raft_log::RaftLog;
 use beachdb_server::{Pages, http_answer};
 use beachdb_sstable::format::{BLOCK_HEADER_BYTES, FILE_HEADER_BYTES, FOOTER_BYTES, Properties};

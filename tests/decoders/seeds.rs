@@ -14,7 +14,7 @@ use beachdb_env::{Disk, OpenMode};
 use beachdb_node::Identity;
 use beachdb_proto::frame::FLAG_NO_CRC;
 use beachdb_proto::{Opcode, Request, Response};
-use beachdb_raft::{Entry, HardState, IoId, LogStore, Persist};
+use beachdb_raft::{Entry, HardState, IoId, Persist};
 use beachdb_raft_log::RaftLog;
 use beachdb_sstable::{BuildOptions, TableBuilder};
 use beachdb_wal::segment::SegmentWriter;

@@ -12,7 +12,7 @@ use beachdb_base::LogIndex;
 use beachdb_base::archive::{ArchiveRead, LogState, PAGE_BYTES, Position, put_entry};
 use beachdb_env::Lane;
 use beachdb_proto::{Effect, ErrorCode, Refusal};
-use beachdb_raft::{LogStore, LogView, ReadEntries};
+use beachdb_raft::{LogView, ReadEntries};
 use beachdb_raft_log::RaftLogError;
 use bytes::Bytes;
 use std::rc::Rc;

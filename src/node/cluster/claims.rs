@@ -27,7 +27,6 @@ use crate::replica::Replica;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
-use beachdb_raft::LogStore;
 
 /// The shortest time between two warnings.
 const WARNING_NS: u64 = 60_000_000_000;

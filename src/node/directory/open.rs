@@ -40,7 +40,7 @@ use beachdb_base::{LogIndex, Membership, Term};
 use beachdb_engine::checkpoint::ENGINE_DIR;
 use beachdb_engine::{Engine, EngineError, EngineOptions};
 use beachdb_env::{Env, IoError};
-use beachdb_raft::{HardState, LogStore, LogView};
+use beachdb_raft::{HardState, LogView};
 use beachdb_raft_log::{RaftLog, RaftLogError, RaftLogRecovery};
 use beachdb_store::kv::Machine;
 use beachdb_wal::LogKind;

@@ -11,7 +11,7 @@ use beachdb_engine::EngineStats;
 use beachdb_proto::documents::{MemberStatus, MembersStatus, MemoryStatus, ProgressStatus};
 use beachdb_proto::documents::{ReadStats, RosterEntry, Snapshots, StageHistogram, Stats, Status};
 use beachdb_proto::{Description, Response, Subject, Summary};
-use beachdb_raft::{LogStore, RaftStatus};
+use beachdb_raft::RaftStatus;
 
 /// Trace events shown in STATS.
 const EVENTS_SHOWN: usize = 32;

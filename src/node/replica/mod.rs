@@ -34,7 +34,7 @@ use beachdb_engine::{JobOutcome, Pressure};
 use beachdb_env::{Completion, Env, JobId};
 use beachdb_proto::documents::{ArchiveStatus, HistoryCut, ReplayStatus};
 use beachdb_raft::message::{Append, Body};
-use beachdb_raft::{Action as RaftAction, Entry, Event, HardState, LogOutcome, LogStore, LogView};
+use beachdb_raft::{Action as RaftAction, Entry, Event, HardState, LogOutcome, LogView};
 use beachdb_raft::{Message, ProposeError, Raft, Role, Start};
 use beachdb_raft_log::{RaftLog, RaftLogRecovery};
 use beachdb_store::apply::{Outcome, Replicated};

@@ -19,7 +19,7 @@
 //!
 //! # After a restart
 //! The state is that of the last flush until the log is replayed, and may be empty. A stale read is
-//! refused until the node has applied what its log [recorded](LogStore::committed) as committed.
+//! refused until the node has applied what its log recorded as committed.
 //! Without such a record, or if no client's write is applied by then, the read is refused until the
 //! node has received a leader's commit index and applied that far.
 //!

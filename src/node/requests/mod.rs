@@ -24,7 +24,7 @@ use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Membership, Nanos, Term};
 use beachdb_proto::Opcode;
 use beachdb_raft::message::Body;
-use beachdb_raft::{Entry, Event, LogStore, Message};
+use beachdb_raft::{Entry, Event, Message};
 use bytes::Bytes;
 use context::{Cause, Context};
 use leases::renewals::Rounds;

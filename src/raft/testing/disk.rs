@@ -146,7 +146,7 @@ impl DiskLog {
         self.queue.push_back(record);
     }
 
-    /// As [`LogStore::set_first_members`](crate::LogStore::set_first_members).
+    /// As `RaftLog::set_first_members`.
     pub fn set_first_members(&mut self, (index, members): (LogIndex, Membership)) {
         let record = Record::FirstMembers(index, members);
         self.view.take(record.clone());

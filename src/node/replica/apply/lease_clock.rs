@@ -35,7 +35,7 @@ use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::{MAX_LEASES, MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
 use beachdb_base::{LeaseId, LogIndex, Nanos, Term};
 use beachdb_engine::WriteState;
-use beachdb_raft::{Entry, LogStore, Role};
+use beachdb_raft::{Entry, Role};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const MS: u64 = 1_000_000;

@@ -5,7 +5,7 @@
 //! conditions against the current state. It then changes the state, and reports the outcome for the
 //! client's reply. The *replay* of the log after a restart takes the same path.
 //!
-//! A node starts its replay at once, up to the entry that its log [recorded](LogStore::committed)
+//! A node starts its replay at once, up to the entry that its log recorded
 //! as committed. It continues when a leader sends a higher commit index. Entries are applied in
 //! slices of `APPLY_SLICE_BYTES`, so that other work has its turn.
 //!
@@ -38,7 +38,7 @@ use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_engine::WriteState;
 use beachdb_env::{JobId, Lane};
 use beachdb_proto::documents::{ConditionStats, ReplayStatus};
-use beachdb_raft::{Entry, LogStore, LogView, Persist, Role};
+use beachdb_raft::{Entry, LogView, Persist, Role};
 use beachdb_store::apply::judge::{EntryState, Judge, not_a_batch};
 use beachdb_store::apply::{Judged, Outcome};
 use beachdb_store::history::change_buffer::ChangeBuffer;

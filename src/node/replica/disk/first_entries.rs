@@ -5,7 +5,6 @@ use crate::identity::LOG_DIR;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::{ClusterUid, LogIndex, Membership, Term};
 use beachdb_env::Env;
-use beachdb_raft::LogStore;
 use beachdb_raft_log::{RaftLog, RaftLogError};
 use bytes::Bytes;
 use std::path::Path;

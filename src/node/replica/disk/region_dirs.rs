@@ -27,7 +27,7 @@ use beachdb_base::{ClusterUid, LogIndex, Membership, RegionId, Term};
 use beachdb_engine::EngineError;
 use beachdb_engine::checkpoint::{ENGINE_DIR, PinnedTables};
 use beachdb_env::{Disk, Env, IoError, IoResult, LockGuard, OpenMode};
-use beachdb_raft::{Entry, HardState, IoId, LogStore, Persist};
+use beachdb_raft::{Entry, HardState, IoId, Persist};
 use beachdb_raft_log::{RaftLog, RaftLogError};
 use beachdb_wal::WalError;
 use bytes::Bytes;

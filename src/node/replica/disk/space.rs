@@ -68,7 +68,7 @@ use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_engine::{Pressure, WriteState};
 use beachdb_env::{Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::message::Append;
-use beachdb_raft::{Entry, IoId, LogStore, LogView};
+use beachdb_raft::{Entry, IoId, LogView};
 use beachdb_raft_log::RaftLog;
 use std::path::Path;
 

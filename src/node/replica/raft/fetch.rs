@@ -16,7 +16,7 @@ use crate::replica::step::Step;
 use beachdb_base::{LogIndex, ReplicaId};
 use beachdb_env::Lane;
 use beachdb_raft as raft;
-use beachdb_raft::{Entry, IoId, LogStore, LogView, Persist, Role};
+use beachdb_raft::{Entry, IoId, LogView, Persist, Role};
 use beachdb_raft_log::RaftLogError;
 use std::collections::VecDeque;
 

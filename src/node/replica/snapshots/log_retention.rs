@@ -36,7 +36,7 @@ use crate::replica::disk::space::Space;
 use crate::replica::step::Step;
 use crate::{Action, NodeConfig, Observed};
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
-use beachdb_raft::{LogStore, LogView, ProgressState};
+use beachdb_raft::{LogView, ProgressState};
 use std::collections::BTreeMap;
 
 /// Election timeouts for which the log is kept for a follower that makes no progress after its

@@ -25,7 +25,7 @@ use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_proto::documents::QueueStatus;
 use beachdb_proto::{ErrorCode, Opcode, Refusal};
 use beachdb_raft::message::{Proposal, ProposalReply};
-use beachdb_raft::{Entry, LogStore, LogView, ProposeError};
+use beachdb_raft::{Entry, LogView, ProposeError};
 use beachdb_store::apply::Outcome;
 use beyond_window::BeyondWindow;
 use checks::Backlog;

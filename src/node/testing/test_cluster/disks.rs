@@ -7,7 +7,7 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::{ClusterUid, LogIndex, Membership, Term};
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
 use beachdb_env::{Disk, Lane};
-use beachdb_raft::{LogStore, LogView};
+use beachdb_raft::LogView;
 use beachdb_raft_log::{COMMIT_RECORD_BYTES, LogImage, RaftLog, SLOT_COMMIT, STATE_FORMAT};
 use beachdb_wal::{self as wal, LogKind, RecordKind};
 

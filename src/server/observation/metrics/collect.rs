@@ -5,7 +5,7 @@ use beachdb_base::trace::Stage;
 use beachdb_engine::EngineStats;
 use beachdb_node::{BusyReason, EngineReport, Node};
 use beachdb_proto::documents::{RequestCounters, Snapshots, Stats, Status, Tally};
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::Role;
 
 /// Adds all figures of the node.
 pub fn node_metrics(out: &mut Scrape, node: &Node, status: &Status, stats: &Stats<EngineReport>) {

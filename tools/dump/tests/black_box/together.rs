@@ -4,7 +4,7 @@
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::{LogIndex, NodeId, Term};
 use beachdb_engine::db::{Db, DbOptions, WriteOptions};
-use beachdb_raft::{Entry, HardState, IoId, LogStore, Persist};
+use beachdb_raft::{Entry, HardState, IoId, Persist};
 use beachdb_raft_log::RaftLog;
 use serde_json::Value;
 use std::collections::BTreeMap;

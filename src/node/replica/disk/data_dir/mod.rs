@@ -42,7 +42,7 @@ use crate::{FatalError, identity};
 use beachdb_base::Nanos;
 use beachdb_engine::manifest::{parse_table_file_name, table_file_name};
 use beachdb_env::{DirFate, Disk, HeldDir, IoError, IoResult};
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::Role;
 use beachdb_wal::LogKind;
 use std::collections::BTreeSet;
 use std::error::Error;
