@@ -148,7 +148,6 @@ impl fmt::Debug for Writer {
     }
 }
 
-#[derive(Default)]
 pub(super) struct Group {
     /// The group header and the records, unsealed until the job runs.
     pub bytes: Vec<u8>,
@@ -193,7 +192,8 @@ pub const MARK_EVERY_BYTES: usize = 64 << 10;
 
 impl Group {
     fn new() -> Box<Self> {
-        Box::new(Self { bytes: new_group(), ..Self::default() })
+        let (last, max_data, next_index, states, marks) = Default::default();
+        Box::new(Self { bytes: new_group(), last, max_data, next_index, states, marks })
     }
 
     fn is_empty(&self) -> bool {
