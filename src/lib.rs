@@ -1,5 +1,5 @@
-//! **BeachDB** is a Raft-replicated key-value database that shows its work. Programs use it in three
-//! ways:
+//! **BeachDB** is a Raft-replicated key-value database that shows its work. Programs use it in
+//! three ways:
 //!
 //! - [`engine::Db`] is an embedded database: a directory on this machine, opened by this process.
 //! - [`client::Client`] speaks to a `beachd`, or to a cluster of them, and follows its leader. It

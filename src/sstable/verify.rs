@@ -197,7 +197,7 @@ impl Verification {
         let in_file = |fault: Fault| Err(fault.in_file(table.file().path()));
         let footer = table.footer();
 
-        // The open of a dense sstable has checked that the three kinds of blocks fill the data area.
+        // Opening a dense sstable checks that its three kinds of blocks fill the data area.
         if table.dense().is_none() {
             if self.expected_offset != footer.data_end() {
                 let expected = format!("data blocks up to {}", footer.data_end());

@@ -73,7 +73,7 @@ fn offline_commands_of_root_keep_the_owner_of_the_directory() {
         }
     }
 
-    // On a new machine, only the log's disk has an owner. The sstables of the checkpoint are root's.
+    // On a new machine, only the log's disk has an owner. The checkpoint is root's.
     let (new, logs) = (node.scratch().join("new"), node.scratch().join("logs"));
     fs::create_dir(&logs).unwrap();
     lchown(&logs, Some(NOBODY), Some(NOBODY)).unwrap();
