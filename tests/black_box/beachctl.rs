@@ -838,6 +838,12 @@ fn dumps_of_several_nodes_are_one_timeline_that_perfetto_reads() {
 
 #[test]
 #[ignore = "long"]
+fn help_fits_the_terminal() {
+    testkit::help::check(env!("CARGO_BIN_EXE_beachctl"));
+}
+
+#[test]
+#[ignore = "long"]
 fn man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beachctl"), &["beachctl", "beachd"]);
 }

@@ -460,6 +460,12 @@ fn sizes_that_cannot_be_are_wrong_usage_of_beach_bench() {
 }
 
 #[test]
+fn help_fits_the_terminal() {
+    testkit::help::check(env!("CARGO_BIN_EXE_beach-loadgen"));
+    testkit::help::check(env!("CARGO_BIN_EXE_beach-bench"));
+}
+
+#[test]
 fn every_program_has_man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beach-loadgen"), &["beach-loadgen"]);
     testkit::pages::check(env!("CARGO_BIN_EXE_beach-bench"), &["beach-bench"]);

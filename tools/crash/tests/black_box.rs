@@ -269,6 +269,11 @@ fn a_bad_artifact_is_refused_with_its_name() {
 }
 
 #[test]
+fn help_fits_the_terminal() {
+    testkit::help::check(env!("CARGO_BIN_EXE_beach-crash"));
+}
+
+#[test]
 fn man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beach-crash"), &["beach-crash"]);
 }

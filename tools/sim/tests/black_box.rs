@@ -136,6 +136,11 @@ fn an_artifact_replays_its_own_plan() {
 }
 
 #[test]
+fn help_fits_the_terminal() {
+    testkit::help::check(env!("CARGO_BIN_EXE_beach-sim"));
+}
+
+#[test]
 fn man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beach-sim"), &["beach-sim"]);
 }

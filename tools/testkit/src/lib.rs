@@ -20,6 +20,7 @@ mod ctl;
 mod daemon;
 mod files;
 pub mod gateway;
+pub mod help;
 mod http;
 pub mod log_line;
 pub mod pages;

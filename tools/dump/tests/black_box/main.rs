@@ -10,6 +10,13 @@ mod together;
 mod wal_dump;
 
 #[test]
+fn help_fits_the_terminal() {
+    testkit::help::check(env!("CARGO_BIN_EXE_manifest_dump"));
+    testkit::help::check(env!("CARGO_BIN_EXE_sst_dump"));
+    testkit::help::check(env!("CARGO_BIN_EXE_wal_dump"));
+}
+
+#[test]
 fn man_pages_and_completions() {
     let programs = [
         (env!("CARGO_BIN_EXE_manifest_dump"), "manifest_dump"),
