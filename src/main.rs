@@ -72,7 +72,7 @@ fn run() -> i32 {
         Ok(config) => config,
         Err(e) => return wrong(&e, &line),
     };
-    warn(&Vec::from_iter(config.warnings().iter().map(|warning| line.reword(warning))));
+    warn(&Vec::from_iter(config.warnings.iter().map(|warning| line.reword(warning))));
     if let Err(why) = given.check_new_directory(&OsDisk::new(), &config) {
         return refuse(&[why]);
     }
@@ -124,12 +124,11 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
         }
         Command::Recover(args) => {
             let env = Env { disk: Arc::new(disk_with_reserve(&args.data_dir)), ..os::env() };
-            let jump = given.recovery_jump();
-            code(server::recover::run(args, jump, &env, &mut random, &mut input, &mut out))
+            code(server::recover::run(args, &env, &mut random, &mut input, &mut out))
         }
         Command::Restore(args) => match given.load(&disk) {
             Ok(config) => {
-                warn(config.warnings());
+                warn(&config.warnings);
                 if let Err(why) = given.check_new_directory(&disk, &config) {
                     return refuse(&[why]);
                 }

@@ -155,32 +155,6 @@ pub struct NodeConfig {
     pub is_standby: bool,
 }
 
-/// The settings that may change while a node runs. [`NodeConfig`] has fields with the same names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Tuning {
-    /// The limit on snapshot bytes per second, for all followers together; `None`: no limit.
-    pub snapshot_rate: Option<u64>,
-    /// The idle timeout that HELLO reports to clients.
-    pub idle_timeout_ms: u32,
-    /// Capacity of the block cache.
-    pub cache_bytes: u64,
-    /// How long old versions stay readable, once a client has asked for history; 0: as short as
-    /// possible.
-    pub history_ns: u64,
-    /// Size at which a memtable is flushed.
-    pub memtable_bytes: usize,
-    /// Most memory of requests.
-    pub request_memory: RequestMemory,
-    /// Free space below which puts are refused.
-    pub reserve_bytes: u64,
-    /// The memory for the recent changes that watches read.
-    pub change_buffer_bytes: usize,
-    /// An archiver should report to this node.
-    pub expects_archive: bool,
-    /// The node is meant to stay a learner.
-    pub is_standby: bool,
-}
-
 impl NodeConfig {
     /// The defaults of [`limits`] for a node in `dir`. The uid of a new cluster is derived from
     /// `new_incarnation`. The reserve is one segment and one memtable, because a restart may need

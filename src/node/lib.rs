@@ -102,7 +102,7 @@ pub use beachdb_store::features::FEATURE_LEASES;
 pub use beachdb_store::kv::{Lookup, Machine, ReadFault, Slice, SliceRange};
 pub use beachdb_store::session::RowError;
 pub use beachdb_store::user::Logins;
-pub use config::{Bootstrap, NodeConfig, Tuning};
+pub use config::{Bootstrap, NodeConfig};
 pub use directory::archive::{ArchiveReport, ArchiveSource};
 pub use directory::backup::BackupFile;
 pub use directory::import::{ImportedState, import, import_members};

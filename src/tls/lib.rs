@@ -62,7 +62,8 @@ use std::time::Duration;
 use verifier::ClientVerifier;
 use webpki::KeyUsage;
 
-/// The default name in the certificates of nodes.
+/// The default name in the certificates of nodes. It is not an address, because the address of a
+/// node can change.
 pub const NODE_NAME: &str = "beachdb-node";
 /// In [`Clients::name`]: the clients are nodes, and their certificates may have any name.
 pub const ANY_NAME: &str = "*";

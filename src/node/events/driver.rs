@@ -14,7 +14,7 @@ use crate::requests::leadership;
 use crate::requests::table::Slot;
 use crate::{CertificateExpiry, ConditionStats, EngineReport, Identity, IdentityError, LinkStatus};
 use crate::{MembersStamp, MembersStatus, Neighbors, NodeConfig, NodeState, Outcomes};
-use crate::{OutgoingPulse, ProbeKind, RegionVersion, Status, TcpQuality, Tuning};
+use crate::{OutgoingPulse, ProbeKind, RegionVersion, Status, TcpQuality};
 use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::region::{Region, RegionMap};
@@ -485,10 +485,11 @@ impl Node {
         self.cx.replica.tally_mut().note_stand_still(now);
     }
 
-    /// Changes the settings that may change while the node runs.
-    pub fn tune(&mut self, now: Nanos, tuning: Tuning) {
-        self.cx.replica.tune(now, tuning);
-        self.cx.admission.set_memory(&tuning.request_memory);
+    /// Takes a copy of [`Node::config`], in which only those settings differ that may change while
+    /// the node runs.
+    pub fn tune(&mut self, now: Nanos, config: NodeConfig) {
+        self.cx.admission.set_memory(&config.request_memory);
+        self.cx.replica.tune(now, config);
     }
 
     /// Changes the number of sstables that may be open at the same time.

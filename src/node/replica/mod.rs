@@ -16,7 +16,6 @@
 use self::core::Core;
 use self::raft::peers::{Lack, Peers};
 use self::raft::{RaftIo, fetch};
-use crate::config::Tuning;
 use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, MembersStamp, NodeConfig, PeerFacts, Tally};
 use apply::lease_clock::Urgency;
@@ -668,24 +667,15 @@ impl Replica {
     }
 
     /// Changes what may change while the node runs.
-    pub fn tune(&mut self, now: Nanos, tuning: Tuning) {
-        self.core.config.idle_timeout_ms = tuning.idle_timeout_ms;
-        self.core.config.snapshot_rate = tuning.snapshot_rate;
-        self.core.config.history_ns = tuning.history_ns;
-        self.core.config.expects_archive = tuning.expects_archive;
-        self.core.config.is_standby = tuning.is_standby;
-        self.core.config.change_buffer_bytes = tuning.change_buffer_bytes;
-        self.apply.recent_changes.set_max_bytes(tuning.change_buffer_bytes);
-        self.core.config.request_memory = tuning.request_memory;
-        self.core.config.memtable_bytes = tuning.memtable_bytes;
-        self.core.machine.set_memtable_bytes(tuning.memtable_bytes);
-        self.core.config.reserve_bytes = tuning.reserve_bytes;
-        self.space.set_reserve(tuning.reserve_bytes);
-        self.sender.set_rate(now, tuning.snapshot_rate);
-        if self.core.config.cache_bytes != tuning.cache_bytes {
-            self.core.config.cache_bytes = tuning.cache_bytes;
-            self.core.machine.set_cache_bytes(tuning.cache_bytes);
+    pub fn tune(&mut self, now: Nanos, config: NodeConfig) {
+        self.apply.recent_changes.set_max_bytes(config.change_buffer_bytes);
+        self.core.machine.set_memtable_bytes(config.memtable_bytes);
+        self.space.set_reserve(config.reserve_bytes);
+        self.sender.set_rate(now, config.snapshot_rate);
+        if self.core.config.cache_bytes != config.cache_bytes {
+            self.core.machine.set_cache_bytes(config.cache_bytes);
         }
+        self.core.config = config;
     }
 }
 

@@ -190,20 +190,8 @@ impl Driver {
 impl Driver {
     /// Changes the size at which a memtable is full.
     pub(crate) fn set_memtable_bytes(&mut self, memtable_bytes: usize) {
-        let config = self.node.config();
-        let tuning = crate::Tuning {
-            snapshot_rate: config.snapshot_rate,
-            idle_timeout_ms: config.idle_timeout_ms,
-            cache_bytes: config.cache_bytes,
-            history_ns: config.history_ns,
-            memtable_bytes,
-            request_memory: config.request_memory,
-            reserve_bytes: config.reserve_bytes,
-            change_buffer_bytes: config.change_buffer_bytes,
-            expects_archive: config.expects_archive,
-            is_standby: config.is_standby,
-        };
-        self.node.tune(self.clock.now(), tuning);
+        let config = crate::NodeConfig { memtable_bytes, ..self.node.config().clone() };
+        self.node.tune(self.clock.now(), config);
     }
 
     /// Flushes the memtable, unless it is empty, and settles.

@@ -42,7 +42,7 @@ impl AuditFile {
     /// # Errors
     /// The path is wrong. A disk that is full or hangs is no error.
     pub fn start(config: &Config) -> Result<Option<Self>, ServerError> {
-        let Some(name) = config.values().find(&settings::AUDIT_LOG) else { return Ok(None) };
+        let Some(name) = config.settings.find(&settings::AUDIT_LOG) else { return Ok(None) };
         let refusal = |source| ServerError::AuditLog { name: name.clone(), source };
 
         // The program around an embedded node may change its directory later.

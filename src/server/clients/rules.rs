@@ -18,14 +18,14 @@ pub struct ClientRules {
 
 impl ClientRules {
     pub(crate) fn of(config: &Config) -> Self {
-        let values = config.values();
+        let values = &config.settings;
         Self {
             api: ApiSettings {
                 version: values
                     .get(&settings::ETCD_VERSION)
                     .parse()
                     .expect("the setting was checked"),
-                has_etcd_flags: config.has_etcd_flags(),
+                has_etcd_flags: config.has_etcd_flags,
                 request_bytes: values.find(&settings::ETCD_MAX_REQUEST_SIZE),
                 txn_ops: values.find(&settings::ETCD_MAX_TXN_OPS),
                 refuses_json: !values.get(&settings::ETCD_JSON),
@@ -39,9 +39,9 @@ impl ClientRules {
 
 /// A name is matched by its port, because it may not resolve on this machine.
 fn advertises_plain(config: &Config) -> bool {
-    let advertised = config.advertise.clone().unwrap_or_else(|| config.listen.to_string());
+    let at = &config.addresses;
+    let advertised = config.advertise.clone().unwrap_or_else(|| at.first_for_clients().to_string());
     let port = Address::parse(&advertised).map_or(0, |address| address.port);
-    let at = config.addresses();
     let urls = |security| {
         at.listen_urls.iter().filter(move |url| url.security == security).filter_map(Endpoint::tcp)
     };

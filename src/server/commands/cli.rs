@@ -4,9 +4,9 @@ pub(crate) mod help;
 
 use super::export::ExportArgs;
 use super::health::HealthArgs;
-use super::recover::{self, RecoverArgs};
+use super::recover::RecoverArgs;
 use super::rejoin::RejoinArgs;
-use super::restore::{self, RestoreArgs, VerifyArgs};
+use super::restore::{RestoreArgs, VerifyArgs};
 use crate::config::etcd_flags::{self, FORCED, MEMBER, MemberFlags, TRANSLATED};
 use crate::config::{Given, Origin, Purpose, ShowArgs, Values};
 use beachdb_base::ignored_variables;
@@ -125,12 +125,7 @@ impl Given {
             Some(Command::Restore(args)) => {
                 let given = Self::of(&args.settings, args.config.as_ref());
                 let purpose = if args.no_start { Purpose::RestoreOnly } else { Purpose::Restore };
-                let restore = Some((args.from.clone(), restore::options_in(own_matches)));
-                Self { purpose, restore, ..given }
-            }
-            Some(Command::Recover(_)) => {
-                let recovery_jump = own_matches.get_one(recover::JUMP).copied();
-                Self { recovery_jump, ..Self::of(&cli.settings, cli.config.as_ref()) }
+                Self { purpose, restore_from: Some(args.from.clone()), ..given }
             }
             _ => Self::of(&cli.settings, cli.config.as_ref()),
         };

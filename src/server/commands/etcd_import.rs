@@ -24,7 +24,7 @@ pub(crate) fn run(
     state: SeedState,
 ) -> Result<(), RestoreError> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
-    let wal_dir = config.values().find(&settings::RAFT_DIR);
+    let wal_dir = config.settings.find(&settings::RAFT_DIR);
     // The plan was made without the lock, so another process may have done the import since.
     let Some(members) = restored_members(disk, dir, wal_dir.as_deref()) else { return Ok(()) };
     let database = dir.join("member/snap/db");

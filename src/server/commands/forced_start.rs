@@ -37,7 +37,7 @@ pub(crate) fn run(
 ) -> Result<(), Box<dyn Error>> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
-    let jump = config.values().find(&settings::REVISION_JUMP);
+    let jump = config.settings.find(&settings::REVISION_JUMP);
     let prepare = || Recovery::prepare(env, dir, fresh, &NewCluster::default());
     let seed = Seed::of(disk, dir);
     if seed_state == Some(SeedState::Chosen) {
@@ -196,7 +196,7 @@ fn is_unrelated(reply: &SurveyReply, old: ClusterUid, config: &Config) -> bool {
 pub(crate) fn record(disk: &dyn Disk, config: &Config) -> IoResult<()> {
     let dir = config.data_dir();
     let mark = dir.join(FORCED_MARK);
-    match (config.forces_new_cluster(), disk.exists(&mark)?) {
+    match (config.forces_new_cluster, disk.exists(&mark)?) {
         (false, false) => return Ok(()),
         (false, true) => disk.remove(&mark)?,
         (true, false) => drop(disk.open(&mark, OpenMode::CreateNew)?),

@@ -45,13 +45,13 @@ impl PodNode {
         }
 
         let config = config_of_first_process(&OsDisk::new())?;
-        let mut endpoint = config.listen;
+        let mut endpoint = config.addresses.first_for_clients();
         if endpoint.ip().is_unspecified() {
             endpoint.set_ip(Ipv4Addr::LOCALHOST.into());
         }
 
         let mut tls = TlsArgs::default();
-        if !config.addresses().listen.is_empty()
+        if !config.addresses.listen.is_empty()
             && let Some(port) = config.tls.client
         {
             tls.tls_ca = Some(port.client_ca.unwrap_or_else(|| port.identity.cert.clone()));

@@ -39,7 +39,7 @@ fn refuse<T>(why: String) -> io::Result<T> {
 /// Links a new data directory to the configured one, or checks an existing link. Blocks.
 pub(crate) fn prepare(disk: &dyn Disk, random: &mut dyn Random, config: &Config) -> io::Result<()> {
     let data = &config.data_dir();
-    let Some(parent) = config.values().find(&settings::RAFT_DIR) else {
+    let Some(parent) = config.settings.find(&settings::RAFT_DIR) else {
         return check_link(disk, data);
     };
 

@@ -24,14 +24,8 @@ THE LOG OF THIS NODE WAS CUT SHORT
 const NOT_CONFIRMED: &str =
     "not confirmed: nothing was changed (answer with the cluster's name, or use --yes)";
 
-/// The option that [`RecoverArgs`] has no field for, because programs may name all of its fields.
-pub(crate) const JUMP: &str = "revision-jump";
-
 /// The arguments of `beachd recover`.
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
-#[command(arg = clap::Arg::new(JUMP).long(JUMP).env("BEACHD_REVISION_JUMP").value_name("COUNT")
-    .value_parser(clap::value_parser!(u64).range(NewHistory::FIXED_JUMPS.0..=NewHistory::FIXED_JUMPS.1))
-    .help("Skip this many revisions, instead of a jump to a revision that follows the time of day"))]
 #[command(after_long_help = "\
 Examples:
   beachd recover --data-dir /var/lib/beachd --force-new-cluster
@@ -73,6 +67,10 @@ pub struct RecoverArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
+    /// Skip this many revisions, instead of a jump to a revision that follows the time of day
+    #[arg(long, env = "BEACHD_REVISION_JUMP", value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u64).range(NewHistory::FIXED_JUMPS.0..=NewHistory::FIXED_JUMPS.1))]
+    pub revision_jump: Option<u64>,
 }
 
 fn cluster_id(text: &str) -> Result<String, String> {
@@ -83,10 +81,9 @@ fn address(text: &str) -> Result<String, AddressError> {
     Address::parse_remote(text).map(|address| address.to_string())
 }
 
-/// Runs the command. `random` supplies the new incarnation. The revision may have a fixed `jump`.
+/// Runs the command. `random` supplies the new incarnation.
 pub fn run(
     args: &RecoverArgs,
-    jump: Option<u64>,
     env: &Env,
     random: &mut dyn Random,
     input: &mut dyn BufRead,
@@ -102,7 +99,7 @@ pub fn run(
     };
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
     let recovery = Recovery::prepare(env, &args.data_dir, fresh, &request)?;
-    let recovery = recovery.with_lineage().with_fixed_jump(jump);
+    let recovery = recovery.with_lineage().with_fixed_jump(args.revision_jump);
     explain(&args.data_dir, recovery.plan(), out)?;
     if recovery.is_log_cut() {
         writeln!(out, "{CUT_LOG}\n")?;
@@ -111,7 +108,7 @@ pub fn run(
         return Err(NOT_CONFIRMED.into());
     }
     let plan = recovery.carry_out()?;
-    super::restore::warn_of_recovery_jump(env, &args.data_dir, jump);
+    super::restore::warn_of_recovery_jump(env, &args.data_dir, args.revision_jump);
     report(&*env.disk, &args.data_dir, &plan, out)?;
     Ok(())
 }
@@ -235,9 +232,10 @@ mod tests {
             advertise: Some("h:1".into()),
             advertise_peer: None,
             yes,
+            revision_jump: None,
         };
         let mut out = Vec::new();
-        let result = run(&args, None, env, &mut SimRandom::new(5), &mut input, &mut out);
+        let result = run(&args, env, &mut SimRandom::new(5), &mut input, &mut out);
         (result.map_err(|e| e.to_string()), String::from_utf8(out).unwrap())
     }
 

@@ -9,7 +9,8 @@ use beachdb_base::NodeId;
 use beachdb_base::shell::shell_path;
 use beachdb_env::os::path_parser;
 use beachdb_env::{Disk, Random};
-use beachdb_node::{self as node, RejoinError, Rejoined, Stated};
+use beachdb_node::{self as node, Rejoined, Stated};
+use std::error::Error;
 use std::io::{self, BufRead, Write};
 use std::path::{Path, PathBuf};
 
@@ -55,20 +56,6 @@ pub struct RejoinArgs {
     pub yes: bool,
 }
 
-/// Why the command failed or was cancelled.
-#[derive(Debug, thiserror::Error)]
-pub enum RejoinCommandError {
-    /// The node cannot rejoin.
-    #[error(transparent)]
-    Rejoin(#[from] RejoinError),
-    /// The answer was not `yes`.
-    #[error("not confirmed: nothing was changed (answer `yes`, or use --yes)")]
-    NotConfirmed,
-    /// stdin or stdout has failed.
-    #[error("{0}")]
-    Io(#[from] io::Error),
-}
-
 /// Runs the command. `random` supplies the new incarnation.
 pub fn run(
     args: &RejoinArgs,
@@ -76,10 +63,10 @@ pub fn run(
     random: &mut dyn Random,
     input: &mut dyn BufRead,
     out: &mut dyn Write,
-) -> Result<(), RejoinCommandError> {
+) -> Result<(), Box<dyn Error>> {
     explain(args, out)?;
     if !args.yes && !is_confirmed("yes", input, out)? {
-        return Err(RejoinCommandError::NotConfirmed);
+        return Err("not confirmed: nothing was changed (answer `yes`, or use --yes)".into());
     }
     let stated = Stated { cluster_id: args.cluster_id.clone(), node_id: args.node_id.map(NodeId) };
     let done = node::rejoin(disk, &args.data_dir, random.next_u64(), &stated)?;

@@ -28,13 +28,13 @@ use beachdb_node::{
     self as node, DirKind, Identity, RestoreError, RestoreOptions, RestorePlan, Restored,
 };
 use beachdb_node::{jump_warnings, lineage};
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::Arg;
 use std::error::Error;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 /// The arguments of `beachd restore`: all those of the daemon, because it continues as one.
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Debug, Default)]
 #[command(
     mut_arg("cluster-id", |arg| {
         arg.help("Name of the new cluster; for a checkpoint, it must differ from the old name [default: beachdb]")
@@ -45,16 +45,6 @@ use std::path::{Path, PathBuf};
     mut_arg("initial-cluster", |arg| {
         arg.help("Members of the new cluster, with this node first. It adds the others when they start on empty directories")
     }),
-    arg = Arg::new("at").long("at").value_name("REVISION").value_parser(parse_moment)
-        .display_order(0).help("Rewind the keys to this revision in the history, or to a time such as 2026-03-01T02:00Z or '10m ago'"),
-    arg = Arg::new("keep-revision").long("keep-revision").action(ArgAction::SetTrue).conflicts_with("at")
-        .display_order(0).help("For an etcd backup whose writers have stopped: keep the history, so that watches continue"),
-    arg = Arg::new("bump-revision").long("bump-revision").value_name("COUNT").conflicts_with("keep-revision")
-        .value_parser(clap::value_parser!(u64).range(..NewHistory::MAX_BASE.0))
-        .display_order(0).help("Skip this many extra revisions. Use it if beachctl doctor or an earlier restore has recommended it"),
-    arg = Arg::new("skip-hash-check").long("skip-hash-check").num_args(0..=1).require_equals(true)
-        .default_missing_value("true").value_parser(clap::value_parser!(bool)).value_name("BOOL").conflicts_with("keep-revision")
-        .display_order(0).help("Accept a copy of etcd's file member/snap/db. It has no checksum, and may lack the last writes"),
     // Refused here.
     mut_arg("join", |arg| arg.hide(true)),
     after_long_help = "\
@@ -101,24 +91,27 @@ pub struct RestoreArgs {
     /// The settings.
     #[command(flatten)]
     pub settings: Values,
+    /// Rewind the keys to this revision in the history, or to a time such as 2026-03-01T02:00Z or
+    /// '10m ago'
+    #[arg(long, value_name = "REVISION", value_parser = parse_moment, display_order = 0)]
+    pub at: Option<Moment>,
+    /// For an etcd backup whose writers have stopped: keep the history, so that watches continue
+    #[arg(long, conflicts_with = "at", display_order = 0)]
+    pub keep_revision: bool,
+    /// Skip this many extra revisions. Use it if beachctl doctor or an earlier restore has
+    /// recommended it
+    #[arg(long, value_name = "COUNT", conflicts_with = "keep_revision", display_order = 0)]
+    #[arg(value_parser = clap::value_parser!(u64).range(..NewHistory::MAX_BASE.0))]
+    pub bump_revision: Option<u64>,
+    /// Accept a copy of etcd's file member/snap/db. It has no checksum, and may lack the last
+    /// writes
+    #[arg(long, value_name = "BOOL", conflicts_with = "keep_revision", display_order = 0)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub skip_hash_check: Option<bool>,
 }
 
 pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
     Moment::parse(text, os::wall_clock().as_millis() as u64)
-}
-
-/// The options that [`RestoreArgs`] has no fields for, because programs may name all of its fields.
-pub(crate) fn options_in(matches: &ArgMatches) -> RestoreOptions {
-    let mut options = RestoreOptions::default();
-    match matches.get_one("at") {
-        Some(Moment::Revision(seq)) => options.at = Some(*seq),
-        Some(Moment::Time(unix_ms)) => options.at_unix_ms = Some(*unix_ms),
-        None => {}
-    }
-    options.keeps_revision = matches.get_flag("keep-revision");
-    options.skips_hash_check = matches.get_one("skip-hash-check") == Some(&true);
-    options.bump_revision = matches.get_one("bump-revision").copied().unwrap_or(0);
-    options
 }
 
 /// Reads a key with the escapes of `beachctl region list`.
@@ -188,8 +181,8 @@ impl Restore {
             peer_address: at.peer.clone(),
             client_address: at.client.clone(),
         };
-        let mut options = config.restore_options().clone();
-        options.revision_jump = config.values().find(&REVISION_JUMP);
+        let mut options = RestoreOptions::default();
+        options.revision_jump = config.settings.find(&REVISION_JUMP);
         if let Formation::Together(members) = &config.formation {
             let others = members.iter().filter(|(node, _)| **node != plan.node_id);
             options.planned_voters = others.map(|(node, at)| (*node, at.clone())).collect();
@@ -260,7 +253,7 @@ impl Restore {
 pub fn owned_directories(config: &Config) -> Vec<PathBuf> {
     let mut dirs = vec![config.data_dir()];
     dirs.extend(super::next_steps::further_region(&config.data_dir()).map(|(root, _)| root));
-    dirs.extend(config.values().find(&RAFT_DIR));
+    dirs.extend(config.settings.find(&RAFT_DIR));
     dirs
 }
 
@@ -268,6 +261,14 @@ impl RestoreArgs {
     fn restore(&self, config: &Config, at: &Advertised, random: &mut dyn Random) -> Restore {
         let mut restore = Restore::new(&self.from, config, at, random);
         restore.plan.range_end = self.range_end.as_deref().map(<[u8]>::to_vec);
+        match self.at {
+            Some(Moment::Revision(seq)) => restore.options.at = Some(seq),
+            Some(Moment::Time(unix_ms)) => restore.options.at_unix_ms = Some(unix_ms),
+            None => {}
+        }
+        restore.options.keeps_revision = self.keep_revision;
+        restore.options.skips_hash_check = self.skip_hash_check == Some(true);
+        restore.options.bump_revision = self.bump_revision.unwrap_or(0);
         restore
     }
 }
@@ -280,8 +281,8 @@ pub fn run(
     random: &mut dyn Random,
     out: &mut dyn Write,
 ) -> Result<(), Box<dyn Error>> {
-    let at = config.advertised(&config.addresses());
-    let directory = Directory::read(&*env.disk, config.values());
+    let at = config.advertised(&config.addresses);
+    let directory = Directory::read(&*env.disk, &config.settings);
     let start = StartPlan::new(config, &at, true, directory).map_err(io::Error::other)?;
     super::raft_dir::prepare(&*env.disk, random, config)?;
     if start.guards_early {

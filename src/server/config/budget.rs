@@ -9,7 +9,7 @@ use beachdb_base::limits::{
     RequestMemory,
 };
 use beachdb_base::units::show_bytes;
-use beachdb_node::{NodeConfig, Tuning};
+use beachdb_node::NodeConfig;
 
 /// One region's share of the configured memory and log space.
 #[derive(Clone, Copy)]
@@ -24,23 +24,22 @@ impl<'a> Budget<'a> {
         Self { config, regions: regions.max(1) as u64 }
     }
 
-    /// The settings of one region that can change at run time.
-    pub fn tuning(self) -> Tuning {
-        let idle_timeout = self.config.get(&settings::IDLE_TIMEOUT);
-        let rate = self.config.get(&settings::SNAPSHOT_RATE);
-        Tuning {
-            // Regions rarely send snapshots at the same time, so each may use the whole rate.
-            snapshot_rate: Some(rate).filter(|rate| *rate > 0),
-            idle_timeout_ms: u32::try_from(idle_timeout.as_millis()).unwrap_or(u32::MAX),
-            cache_bytes: self.config.get(&settings::CACHE) / self.regions,
-            history_ns: crate::nanos(self.config.get(&settings::HISTORY)),
-            memtable_bytes: usize::try_from(self.memtable_bytes()).unwrap_or(usize::MAX),
-            request_memory: self.request_memory(),
-            reserve_bytes: self.reserve_bytes(),
-            change_buffer_bytes: self.change_buffer_bytes() as usize,
-            expects_archive: self.config.get(&settings::EXPECT_ARCHIVE),
-            is_standby: self.config.get(&settings::STANDBY),
-        }
+    /// Sets the settings of one region that can change at run time.
+    pub fn set_live_settings(self, node: &mut NodeConfig) {
+        let Self { config, regions } = self;
+        let idle_timeout = config.get(&settings::IDLE_TIMEOUT);
+        let memtable_bytes = self.memtable_bytes();
+        // Regions rarely send snapshots at the same time, so each may use the whole rate.
+        node.snapshot_rate = Some(config.get(&settings::SNAPSHOT_RATE)).filter(|rate| *rate > 0);
+        node.idle_timeout_ms = u32::try_from(idle_timeout.as_millis()).unwrap_or(u32::MAX);
+        node.cache_bytes = config.get(&settings::CACHE) / regions;
+        node.history_ns = crate::nanos(config.get(&settings::HISTORY));
+        node.memtable_bytes = usize::try_from(memtable_bytes).unwrap_or(usize::MAX);
+        node.request_memory = self.request_memory();
+        node.reserve_bytes = config.sizes.reserve(regions, self.segment_bytes(), memtable_bytes);
+        node.change_buffer_bytes = (config.sizes.changes / regions) as usize;
+        node.expects_archive = config.get(&settings::EXPECT_ARCHIVE);
+        node.is_standby = config.get(&settings::STANDBY);
     }
 
     pub fn request_memory(self) -> RequestMemory {
@@ -52,11 +51,6 @@ impl<'a> Budget<'a> {
     /// The memory that connections may always take, in a process that may use `process_bytes`.
     pub fn connection_bytes(self, process_bytes: u64) -> usize {
         usize::try_from(process_bytes / 8 / self.regions).unwrap_or(usize::MAX)
-    }
-
-    /// The memory for recent changes.
-    pub const fn change_buffer_bytes(self) -> u64 {
-        self.config.sizes.changes / self.regions
     }
 
     /// Sets the sizes that stay as they are while the node runs.
@@ -82,10 +76,6 @@ impl<'a> Budget<'a> {
             // In whole MiB.
             regions => ((whole / regions) >> 20 << 20).max(settings::MIN_SEGMENT_BYTES),
         }
-    }
-
-    fn reserve_bytes(self) -> u64 {
-        self.config.sizes.reserve(self.regions, self.segment_bytes(), self.memtable_bytes())
     }
 
     /// The configured number of connections, or fewer if the descriptors do not suffice for them,

@@ -27,9 +27,9 @@ pub(crate) fn of(config: &Config) -> Vec<String> {
         let warning = "start: authentication is off on this node regardless of the cluster's setting, every client has full access auth=off";
         warnings.push(warning.to_owned());
     }
-    let open = exposure::open_ports(auth, &config.tls, &config.tls_options, &config.addresses());
+    let open = exposure::open_ports(auth, &config.tls, &config.addresses);
     for (port, at, what) in open {
-        warnings.push(match config.has_etcd_flags() {
+        warnings.push(match config.has_etcd_flags {
             true => format!(
                 "start: a port accepts connections without authentication, use https with a trusted CA port={port} at={at}"
             ),

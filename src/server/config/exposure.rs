@@ -3,7 +3,7 @@
 use super::settings::{ALLOW_HOSTS, INSECURE};
 use super::{Addresses, Config, ConfigError, bad};
 use crate::net::listeners::{Endpoint, Security};
-use crate::net::tls_config::{ClientPort, TlsFiles, TlsOptions};
+use crate::net::tls_config::{ClientPort, TlsFiles};
 use beachdb_node::Logins;
 use std::net::SocketAddr;
 
@@ -26,7 +26,6 @@ pub(crate) fn is_away(at: SocketAddr) -> bool {
 pub(crate) fn open_ports(
     auth: Logins,
     tls: &TlsFiles,
-    options: &TlsOptions,
     at: &Addresses,
 ) -> Vec<(&'static str, SocketAddr, &'static str)> {
     let mut open = Vec::new();
@@ -46,7 +45,7 @@ pub(crate) fn open_ports(
         open.push(("listen-urls", listen, "https, and either --tls-client-ca or --auth on"));
     }
     if let Some(peer_listen) = away(&at.peer)
-        && (tls.peer.is_none() || options.peer.trusts_all_nodes)
+        && (tls.peer.is_none() || tls.peer_policy.trusts_all_nodes)
     {
         let what = "--peer-tls-cert, --peer-tls-key, and --peer-tls-ca";
         open.push(("peer-listen", peer_listen, what));
@@ -58,10 +57,9 @@ pub(crate) fn open_ports(
 pub(super) fn check_exposure(
     auth: Logins,
     tls: &TlsFiles,
-    options: &TlsOptions,
     at: &Addresses,
 ) -> Result<(), ConfigError> {
-    let Some(&(setting, at, what)) = open_ports(auth, tls, options, at).first() else {
+    let Some(&(setting, at, what)) = open_ports(auth, tls, at).first() else {
         return Ok(());
     };
     let why = format!(

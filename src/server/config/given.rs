@@ -15,7 +15,6 @@ use crate::config::start_plan::{Directory, MemberSettings};
 use beachdb_base::character::{advice, show_character};
 use beachdb_base::{IgnoredVariable, nearest};
 use beachdb_env::Disk;
-use beachdb_node::RestoreOptions;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -68,10 +67,8 @@ pub struct Given {
     pub(crate) file: Option<PathBuf>,
     pub(crate) purpose: Purpose,
     pub(crate) ignored: Vec<IgnoredVariable>,
-    /// The source and the options of a restore.
-    pub(crate) restore: Option<(PathBuf, RestoreOptions)>,
-    /// `--revision-jump` of `beachd recover`.
-    pub(crate) recovery_jump: Option<u64>,
+    /// The source of a restore.
+    pub(crate) restore_from: Option<PathBuf>,
     pub(crate) member_flags: Option<MemberFlags>,
     /// The settings that the running node derived from `member_flags`.
     pub(crate) member: Option<MemberSettings>,
@@ -98,12 +95,6 @@ impl Given {
         Err(format!("{variable} Correct or unset it; nothing was created in {}", dir.display()))
     }
 
-    /// `--revision-jump` of `beachd recover`.
-    #[must_use]
-    pub const fn recovery_jump(&self) -> Option<u64> {
-        self.recovery_jump
-    }
-
     /// Makes the settings independent of the working directory, and of links in the path of the
     /// data directory. The program around an embedded node may change both. The config file is read
     /// now, and never again.
@@ -125,12 +116,6 @@ impl Given {
                 std::path::absolute(path)
             }
         })
-    }
-
-    /// The config file, when there is one.
-    #[must_use]
-    pub fn file(&self) -> Option<&Path> {
-        self.file.as_deref()
     }
 
     /// Reads the file, puts everything together, and checks it. Resolves names, which may take
@@ -207,10 +192,10 @@ impl Given {
             config.warnings.splice(..0, warnings);
             config.member = member;
             config.has_etcd_flags = self.has_etcd_flags;
+            config.addresses.is_dual_stack = self.has_etcd_flags;
             config.forces_new_cluster = self.forces_new_cluster;
         }
-        if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
-            config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
+        if let Some(from) = self.restore_from.as_ref().filter(|_| purpose != Purpose::Run) {
             let lacks_name = !settings.is_given(&CLUSTER_ID);
             if lacks_name && !is_file(disk, from) && !beachdb_archive::chain::is_archive(disk, from)
             {

@@ -39,11 +39,10 @@ pub use values::{Origin, Shown, Values};
 
 use crate::config::sizes::{Chosen, Resources, Sizes};
 use crate::config::start_plan::MemberSettings;
-use crate::net::tls_config::{TlsFiles, TlsOptions};
+use crate::net::tls_config::TlsFiles;
 use addresses::Resolve;
 use beachdb_base::NodeId;
 use beachdb_base::units::show_duration;
-use beachdb_node::RestoreOptions;
 use beachdb_node::handshake::Expectations;
 use form::{FromValue, Value};
 use settings::{
@@ -62,13 +61,7 @@ pub(crate) const RESERVED_DESCRIPTORS: u64 = 1_024;
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Every setting that has a value, defaults included.
-    settings: Values,
-    /// The first address of the client port.
-    pub listen: SocketAddr,
-    /// The first address of the peer port.
-    pub peer_listen: SocketAddr,
-    /// The first address of the HTTP port; none when it is off.
-    pub http: Option<SocketAddr>,
+    pub(crate) settings: Values,
     /// The certificates of the client port and the peer port.
     pub tls: TlsFiles,
     /// How a new data directory becomes a member.
@@ -77,17 +70,18 @@ pub struct Config {
     pub advertise: Option<String>,
     /// The address for other nodes. `None` means the address of the peer port.
     pub advertise_peer: Option<String>,
-    /// All addresses as they were given. The public fields override the first ones.
-    addresses: Addresses,
-    pub(crate) tls_options: TlsOptions,
+    /// Where the ports listen.
+    pub(crate) addresses: Addresses,
     pub(crate) sizes: Sizes,
-    warnings: Vec<String>,
-    restore_options: RestoreOptions,
+    /// Warnings about accepted settings that look like mistakes, one sentence each.
+    /// [`Given::warnings`] has the others.
+    pub warnings: Vec<String>,
     purpose: Purpose,
     /// The settings that the start plan derived from etcd's flags.
     member: Option<MemberSettings>,
-    has_etcd_flags: bool,
-    forces_new_cluster: bool,
+    /// Whether the settings were translated from etcd's flags.
+    pub(crate) has_etcd_flags: bool,
+    pub(crate) forces_new_cluster: bool,
 }
 
 /// The addresses at which others reach a region on this node; empty if they are unknown.
@@ -215,13 +209,8 @@ impl Config {
         }
         errors.extend(s.errors(|name| name != "node-id" && !is_timing(name)));
         // The advertised addresses follow from these.
-        let (
-            Some((formation, listed)),
-            Some(listen),
-            Some(peer_listen),
-            Some(http),
-            Some((tls, tls_options)),
-        ) = (formation, listen, peer_listen, http, tls)
+        let (Some((formation, listed)), Some(listen), Some(peer_listen), Some(http), Some(tls)) =
+            (formation, listen, peer_listen, http, tls)
         else {
             return Err(errors);
         };
@@ -241,7 +230,7 @@ impl Config {
         let advertise_peer = addresses::advertised(s, keys, listed, peer_listen, several);
         let advertise_peer = collect(&mut errors, advertise_peer).flatten();
         if purpose != Purpose::RestoreOnly && !s.get(&INSECURE) {
-            errors.extend(exposure::check_exposure(s.get(&AUTH), &tls, &tls_options, &at).err());
+            errors.extend(exposure::check_exposure(s.get(&AUTH), &tls, &at).err());
         }
         if !errors.is_empty() {
             return Err(errors);
@@ -252,40 +241,18 @@ impl Config {
         }
         Ok(Self {
             settings,
-            listen,
-            peer_listen,
-            http: at.http.first().copied(),
             addresses: at,
             tls,
-            tls_options,
             sizes,
             formation,
             advertise,
             advertise_peer,
             warnings,
-            restore_options: RestoreOptions::default(),
             purpose,
             member: None,
             has_etcd_flags: false,
             forces_new_cluster: false,
         })
-    }
-
-    /// Where the ports listen.
-    pub(crate) fn addresses(&self) -> Addresses {
-        let with = |first, all: &[SocketAddr]| {
-            std::iter::once(first).chain(all.iter().skip(1).copied()).collect::<Vec<_>>()
-        };
-        Addresses {
-            listen: match &self.addresses.listen[..] {
-                [] => Vec::new(),
-                all => with(self.listen, all),
-            },
-            peer: with(self.peer_listen, &self.addresses.peer),
-            http: self.http.map(|first| with(first, &self.addresses.http)).unwrap_or_default(),
-            is_dual_stack: self.has_etcd_flags,
-            ..self.addresses.clone()
-        }
     }
 
     /// The configured addresses, or else these listen addresses. An address is empty if the node
@@ -302,15 +269,6 @@ impl Config {
         }
     }
 
-    /// Whether the settings were translated from etcd's flags.
-    pub(crate) const fn has_etcd_flags(&self) -> bool {
-        self.has_etcd_flags
-    }
-
-    pub(crate) const fn forces_new_cluster(&self) -> bool {
-        self.forces_new_cluster
-    }
-
     /// What the settings say about the cluster of this node.
     pub(crate) fn expectations(&self) -> Expectations {
         match (&self.member, &self.formation) {
@@ -323,37 +281,15 @@ impl Config {
         }
     }
 
-    /// The name of the node, if it has one.
-    pub(crate) fn node_name(&self) -> Option<String> {
-        self.settings.find(&settings::NODE_NAME)
-    }
-
     /// The data directory.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.get(&settings::DATA_DIR)
     }
 
-    /// The options of `beachd restore` that are not settings.
-    pub(crate) const fn restore_options(&self) -> &RestoreOptions {
-        &self.restore_options
-    }
-
     /// The value of a setting that has a default. For addresses and certificates, use the fields.
     pub(crate) fn get<T: FromValue>(&self, key: &Key<T>) -> T {
         self.settings.get(key)
-    }
-
-    /// The values of all settings, including those without a default.
-    pub(crate) const fn values(&self) -> &Values {
-        &self.settings
-    }
-
-    /// Warnings about accepted settings that look like mistakes, one sentence each.
-    /// [`Given::warnings`] has the others.
-    #[must_use]
-    pub fn warnings(&self) -> &[String] {
-        &self.warnings
     }
 
     /// Every setting, in the order of `--help`.

@@ -49,16 +49,10 @@ impl Reloader {
     /// Updates the settings that depend on the data directory, before the node opens it again.
     /// Blocks.
     pub(crate) fn replan(&mut self) -> Result<(), Problems> {
-        if self.config.has_etcd_flags() {
+        if self.config.has_etcd_flags {
             self.config.adopt_member(self.given.load_again(&*self.disk)?);
         }
         Ok(())
-    }
-
-    /// The same by name, for STATUS.
-    #[must_use]
-    pub fn shown(&self) -> serde_json::Value {
-        self.config.status()
     }
 
     /// The disk that the configuration was read from, and that the data is on.
@@ -75,7 +69,7 @@ impl Reloader {
             self.again = true;
             return None;
         }
-        if self.given.file().is_none() {
+        if self.given.file.is_none() {
             log::info!("reload: nothing to read, the daemon was started without --config");
             return None;
         }

@@ -13,7 +13,6 @@ use super::form::Form::{
     Bytes, Choice, Number, Path, Rate, Retention, Switch, Text, Threshold, Time,
 };
 use super::form::{Form, Value};
-use crate::net::tls_config::PEER_NAME;
 use beachdb_base::limits;
 use beachdb_base::limits::LOG_RESERVE_BYTES;
 use beachdb_base::new_history::NewHistory;
@@ -165,7 +164,7 @@ settings! {
                certificate has an extendedKeyUsage, it must include serverAuth and clientAuth, because each node is both server and client", ..FILE }
     PEER_TLS_KEY: PathBuf = { name: "peer-tls-key", help: "Private key of --peer-tls-cert", ..FILE }
     PEER_TLS_CA: PathBuf = { name: "peer-tls-ca", help: "PEM file with the certificate authorities (CAs) of the nodes' certificates", ..FILE }
-    PEER_TLS_NAME: String = { name: "peer-tls-name", metavar: "NAME", default: Fixed(PEER_NAME),
+    PEER_TLS_NAME: String = { name: "peer-tls-name", metavar: "NAME", default: Fixed(beachdb_tls::NODE_NAME),
         help: "DNS name that the certificates of all nodes must contain, regardless of their addresses. With `*`, a \
                certificate must contain the host at which its node is dialed", ..SECURITY }
     INSECURE: bool = { name: "insecure", form: Switch, metavar: "BOOL", default: Fixed("false"),

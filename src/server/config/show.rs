@@ -9,7 +9,7 @@ use crate::config::sizes::Resources;
 use crate::net::tls_config::TlsFiles;
 use beachdb_env::Disk;
 use beachdb_env::os::{path_parser, wall_clock};
-use beachdb_tls::TlsError;
+use beachdb_tls::{Policy, TlsError};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub fn check_config(
     out: &mut impl Write,
 ) -> Result<Vec<String>, ShowError> {
     let config = given.load(disk)?;
-    let mut warnings = config.warnings().to_vec();
+    let mut warnings = config.warnings.clone();
     warnings.extend(cautions::of(&config));
     warnings.extend(Budget::new(&config, 1).descriptor_warning(raise_descriptor_limit()));
     check_certificates(&config, disk, &mut warnings)?;
@@ -63,7 +63,7 @@ pub fn check_config(
         writeln!(out, r#"{{"valid":true,"given":{set},"sizes":{sizes}}}"#)?;
         return Ok(warnings);
     }
-    match given.file() {
+    match &given.file {
         Some(file) => writeln!(out, "{}: valid; settings given: {set}", file.display())?,
         None => writeln!(out, "valid; settings given: {set}, without a config file")?,
     }
@@ -78,12 +78,12 @@ fn check_certificates(
     disk: &dyn Disk,
     warnings: &mut Vec<String>,
 ) -> Result<(), Problems> {
-    let TlsFiles { mut client, mut peer } = config.tls.clone();
+    let mut tls = config.tls.clone();
     // The start creates the self-signed certificates.
-    let options = &config.tls_options;
-    client.take_if(|port| options.self_signed.contains(&port.identity));
-    peer.take_if(|port| options.self_signed.contains(&port.identity));
-    let ports = [TlsFiles { client, peer: None }, TlsFiles { client: None, peer }];
+    tls.client.take_if(|port| tls.self_signed.contains(&port.identity));
+    tls.peer.take_if(|port| tls.self_signed.contains(&port.identity));
+    let client = TlsFiles { peer: None, peer_policy: Policy::default(), ..tls.clone() };
+    let ports = [client, TlsFiles { client: None, ..tls }];
     // The problem of the setting that has this value.
     let problem = |value: &str, why: String| {
         let is_it = |s: &Shown| s.value.as_ref().and_then(toml::Value::as_str) == Some(value);
@@ -91,12 +91,12 @@ fn check_certificates(
         Problem { origin, error: ConfigError::BadForm(format!("{name} = {value}: {why}")) }
     };
     let mut problems = Vec::new();
-    let [client, peer] = ports.map(|port| {
-        let expiring = port.load(disk, options)?.expiry_warnings(wall_clock());
+    let checked = ports.map(|port| {
+        let expiring = port.load(disk)?.expiry_warnings(wall_clock());
         warnings.extend(expiring.into_iter().map(|(_, warning)| warning));
         port.check_dates(disk)
     });
-    for error in [client, peer.and(options.check_dates(disk))].into_iter().filter_map(Result::err) {
+    for error in checked.into_iter().filter_map(Result::err) {
         match error {
             TlsError::Unreadable(e) if e.kind() == io::ErrorKind::PermissionDenied => {
                 warnings.push(format!("the certificates were not checked: {e}"))
@@ -127,7 +127,7 @@ pub fn print_config(
         false => as_toml(&config),
     };
     writeln!(out, "{text}")?;
-    Ok(config.warnings().to_vec())
+    Ok(config.warnings)
 }
 
 fn as_toml(config: &Config) -> String {

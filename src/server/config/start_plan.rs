@@ -125,7 +125,7 @@ impl StartPlan {
         is_restore: bool,
         directory: Directory,
     ) -> Result<Self, Refusal> {
-        let imports = config.has_etcd_flags() && directory.to_import(is_restore).is_some();
+        let imports = config.has_etcd_flags && directory.to_import(is_restore).is_some();
 
         // An import replaces all that the directory has, so nothing in it is a reason to refuse.
         if !imports {
@@ -155,10 +155,10 @@ impl StartPlan {
         // An import leaves etcd's files in the directory. Under etcd's flags, scripts may also keep
         // their own files in a new one.
         let guards_early =
-            imports || has_imported || config.has_etcd_flags() && directory.has_other_files;
+            imports || has_imported || config.has_etcd_flags && directory.has_other_files;
 
         // A flag that stays in a unit must not split the cluster after it has grown again.
-        let force = match (config.forces_new_cluster(), directory.has_forced_mark) {
+        let force = match (config.forces_new_cluster, directory.has_forced_mark) {
             (false, _) => Force::NotAsked,
             (true, true) => Force::AlreadyDone,
             (true, false) => Force::Recover(seed),
@@ -176,8 +176,8 @@ impl StartPlan {
 /// Like [`check`](crate::etcd_dir::check), but it accepts a directory that the start will import.
 /// The start reports its other refusals itself.
 pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd> {
-    let at = config.advertised(&config.addresses());
-    let directory = Directory::read(disk, config.values());
+    let at = config.advertised(&config.addresses);
+    let directory = Directory::read(disk, &config.settings);
     match StartPlan::new(config, &at, config.purpose != Purpose::Run, directory) {
         Err(Refusal::OfEtcd(files)) => Err(files),
         _ => Ok(()),
@@ -198,7 +198,8 @@ impl Opening {
     }
 
     fn of_first_region(config: &Config, at: &Advertised) -> Self {
-        let has_port = config.settings.is_given(&PEER_LISTEN) && config.peer_listen.port() != 0;
+        let has_port =
+            config.settings.is_given(&PEER_LISTEN) && config.addresses.peer[0].port() != 0;
         let (bootstrap, listen_ns) = match &config.formation {
             // An existing cluster may know this address, so the node listens before it founds one.
             Formation::Alone if has_port || config.advertise_peer.is_some() => {
@@ -214,7 +215,7 @@ impl Opening {
         Self {
             bootstrap,
             listen_ns,
-            is_etcd_member: config.has_etcd_flags(),
+            is_etcd_member: config.has_etcd_flags,
             expectations: config.expectations(),
             ..Self::of_further_region(config)
         }

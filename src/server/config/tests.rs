@@ -40,8 +40,8 @@ fn no_setting_at_all_works() {
     let config =
         Config::new(&Values::default(), Purpose::Run, addresses::resolve, Resources::default())
             .unwrap();
-    assert_eq!(config.listen, "127.0.0.1:7400".parse().unwrap());
-    assert_eq!(config.http, Some("127.0.0.1:7402".parse().unwrap()));
+    assert_eq!(config.addresses.first_for_clients(), "127.0.0.1:7400".parse().unwrap());
+    assert_eq!(config.addresses.http.first().copied(), Some("127.0.0.1:7402".parse().unwrap()));
     assert_eq!(config.get(&DATA_DIR), Path::new("./beachd-data"));
     assert_eq!(config.get(&NODE_ID), 1);
 }
@@ -113,7 +113,10 @@ fn the_flag_wins_over_the_file() {
     let file = "node-id = 7\nmemtable-size = \"8MiB\"\nidle-timeout = \"5m\"\nhttp = \"off\"\n";
     let config = load(&["--node-id", "3"], file).unwrap();
     assert_eq!((config.get(&NODE_ID), config.get(&MEMTABLE_SIZE)), (3, 8 << 20));
-    assert_eq!((config.get(&IDLE_TIMEOUT), config.http), (Duration::from_mins(5), None));
+    assert_eq!(
+        (config.get(&IDLE_TIMEOUT), config.addresses.http.first().copied()),
+        (Duration::from_mins(5), None)
+    );
 }
 
 #[test]
@@ -328,7 +331,10 @@ fn restore_takes_the_settings_of_the_daemon_and_needs_a_name_for_the_cluster() {
     let Some(Command::Restore(args)) = cli.command else { panic!("{cli:?}") };
     assert_eq!((args.from.as_path(), args.no_start), (Path::new("/copy"), false));
     let config = given.load(&sim::env(1).1.disk).unwrap();
-    assert_eq!((config.get(&CLUSTER_ID).as_str(), config.listen.port()), ("lake", 1));
+    assert_eq!(
+        (config.get(&CLUSTER_ID).as_str(), config.addresses.first_for_clients().port()),
+        ("lake", 1)
+    );
 }
 
 /// Every command that opens a data directory finds it in `BEACHD_DATA_DIR`, as the daemon does.
@@ -354,12 +360,11 @@ fn the_example_of_a_restore_runs_beside_a_node_with_the_default_ports() {
     let (_, given) = read(example.split_whitespace()).unwrap();
     let beside = given.load(&sim::env(1).1.disk).unwrap();
     let node = load(&[], "").unwrap();
-    for (its, taken) in [
-        (Some(beside.listen), Some(node.listen)),
-        (Some(beside.peer_listen), Some(node.peer_listen)),
-        (beside.http, node.http),
-    ] {
-        assert_ne!(its, taken, "{example}");
+    let (beside, node) = (beside.addresses, node.addresses);
+    for (its, taken) in
+        [(beside.listen, node.listen), (beside.peer, node.peer), (beside.http, node.http)]
+    {
+        assert_ne!(its.first(), taken.first(), "{example}");
     }
 }
 
@@ -485,7 +490,7 @@ fn a_port_that_others_reach_needs_certificates_or_the_word_insecure() {
 #[test]
 fn a_port_has_several_addresses() {
     let config = load(&["--listen", "127.0.0.1:1, [::1]:1,127.0.0.1:1"], "").unwrap();
-    let all: Vec<String> = config.addresses().listen.iter().map(ToString::to_string).collect();
+    let all: Vec<String> = config.addresses.listen.iter().map(ToString::to_string).collect();
     assert_eq!(all, ["127.0.0.1:1", "[::1]:1"]);
     for (flag, list, why) in [
         ("--listen", "127.0.0.1:1,", "an address is missing"),

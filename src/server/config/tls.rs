@@ -2,27 +2,27 @@
 
 use super::settings::*;
 use super::{ConfigError, Values, bad};
-use crate::net::tls_config::{ClientPort, PeerPort, TlsFiles, TlsOptions};
+use crate::net::tls_config::{ClientPort, PeerPort, TlsFiles};
 use beachdb_tls::{AllowedNames, Identity, Policy};
 use std::path::{Path, PathBuf};
 
-pub(super) fn read(s: &Values) -> Result<(TlsFiles, TlsOptions), ConfigError> {
-    let mut options = TlsOptions::default();
-    let client = client_port(s, &mut options)?;
-    let peer = peer_port(s, &mut options)?;
-    Ok((TlsFiles { client, peer }, options))
+pub(super) fn read(s: &Values) -> Result<TlsFiles, ConfigError> {
+    let mut tls = TlsFiles::default();
+    tls.client = client_port(s, &mut tls)?;
+    tls.peer = peer_port(s, &mut tls)?;
+    Ok(tls)
 }
 
-fn client_port(s: &Values, options: &mut TlsOptions) -> Result<Option<ClientPort>, ConfigError> {
+fn client_port(s: &Values, tls: &mut TlsFiles) -> Result<Option<ClientPort>, ConfigError> {
     let mut own = identity(s, &TLS_CERT, &TLS_KEY)?;
     if own.is_none() && s.get(&TLS_AUTO) {
-        own = Some(self_signed(s, "client", options));
+        own = Some(self_signed(s, "client", tls));
     }
     let limits =
         [&TLS_CLIENT_CRL.setting, &TLS_CLIENT_HOSTS.setting, &TLS_CLIENT_COMMON_NAMES.setting];
     check_has_ca(s, &limits, &TLS_CLIENT_CA)?;
 
-    options.client = Policy {
+    tls.client_policy = Policy {
         refuses_1_2: s.get(&TLS_MIN_VERSION) == "TLS1.3",
         refuses_1_3: s.get(&TLS_MAX_VERSION) == "TLS1.2",
         cipher_suites: s.list(&TLS_CIPHER_SUITES),
@@ -32,7 +32,7 @@ fn client_port(s: &Values, options: &mut TlsOptions) -> Result<Option<ClientPort
         },
         ..Policy::default()
     };
-    if options.client.refuses_1_2 && options.client.refuses_1_3 {
+    if tls.client_policy.refuses_1_2 && tls.client_policy.refuses_1_3 {
         return Err(bad("tls-max-version", "TLS1.2", "it is below --tls-min-version"));
     }
 
@@ -44,7 +44,7 @@ fn client_port(s: &Values, options: &mut TlsOptions) -> Result<Option<ClientPort
     }
 }
 
-fn peer_port(s: &Values, options: &mut TlsOptions) -> Result<Option<PeerPort>, ConfigError> {
+fn peer_port(s: &Values, tls: &mut TlsFiles) -> Result<Option<PeerPort>, ConfigError> {
     let limits = [
         &PEER_TLS_CRL.setting,
         &PEER_TLS_HOSTS.setting,
@@ -52,15 +52,15 @@ fn peer_port(s: &Values, options: &mut TlsOptions) -> Result<Option<PeerPort>, C
         &PEER_TLS_CLIENT_CERT.setting,
     ];
     check_has_ca(s, &limits, &PEER_TLS_CA)?;
-    options.peer_crl = s.find(&PEER_TLS_CRL);
-    options.peer.dials_as = identity(s, &PEER_TLS_CLIENT_CERT, &PEER_TLS_CLIENT_KEY)?;
-    options.peer.names =
+    tls.peer_crl = s.find(&PEER_TLS_CRL);
+    tls.peer_policy.dials_as = identity(s, &PEER_TLS_CLIENT_CERT, &PEER_TLS_CLIENT_KEY)?;
+    tls.peer_policy.names =
         AllowedNames { common: s.list(&PEER_TLS_COMMON_NAMES), hosts: s.list(&PEER_TLS_HOSTS) };
 
     let name = s.get(&PEER_TLS_NAME);
     match (identity(s, &PEER_TLS_CERT, &PEER_TLS_KEY)?, s.find(&PEER_TLS_CA)) {
         (Some(identity), Some(ca)) => {
-            options.checks_callers = s.get(&PEER_TLS_CHECK_CALLERS);
+            tls.checks_callers = s.get(&PEER_TLS_CHECK_CALLERS);
             Ok(Some(PeerPort { identity, ca, name }))
         }
         (Some(identity), None) => {
@@ -69,8 +69,8 @@ fn peer_port(s: &Values, options: &mut TlsOptions) -> Result<Option<PeerPort>, C
         }
         (None, Some(ca)) => Err(lacks(&PEER_TLS_CA, &ca, "--peer-tls-cert and --peer-tls-key")),
         (None, None) if s.get(&PEER_TLS_AUTO) => {
-            options.peer.trusts_all_nodes = true;
-            let identity = self_signed(s, "peer", options);
+            tls.peer_policy.trusts_all_nodes = true;
+            let identity = self_signed(s, "peer", tls);
             Ok(Some(PeerPort { ca: identity.cert.clone(), identity, name }))
         }
         (None, None) => Ok(None),
@@ -78,10 +78,10 @@ fn peer_port(s: &Values, options: &mut TlsOptions) -> Result<Option<PeerPort>, C
 }
 
 /// The files have the same paths as in etcd, because scripts may read them.
-fn self_signed(s: &Values, port: &str, options: &mut TlsOptions) -> Identity {
+fn self_signed(s: &Values, port: &str, tls: &mut TlsFiles) -> Identity {
     let dir = s.get(&DATA_DIR).join("fixtures").join(port);
     let identity = Identity { cert: dir.join("cert.pem"), key: dir.join("key.pem") };
-    options.self_signed.push(identity.clone());
+    tls.self_signed.push(identity.clone());
     identity
 }
 

@@ -125,14 +125,14 @@ pub(crate) fn start(
     // 1. Bind the ports before any data is touched, so that a port in use fails fast.
     preparation::create_certificates(&*disk, config)
         .map_err(|why| preparation::refusal(config, why))?;
-    let (first, bound) = Unopened::bind(Rc::clone(&system), &reloader, &config.addresses())?;
+    let (first, bound) = Unopened::bind(Rc::clone(&system), &reloader, &config.addresses)?;
     let advertised = config.advertised(&bound);
     first.certificates.warn_of_expiry(Duration::from_millis(env.clock.wall_ms().unwrap_or(0)));
     log::info!("start: derived its sizes sizes={:?}", config.sizes.to_string());
     for line in cautions::of(config) {
         log::warn!("{line}");
     }
-    if let Some(at) = config.addresses().http.into_iter().find(|at| exposure::is_away(*at)) {
+    if let Some(at) = config.addresses.http.iter().find(|at| exposure::is_away(**at)) {
         log::info!(
             "start: the HTTP port has no authentication, its pages are read-only and contain no keys or values port=http at={at}"
         );

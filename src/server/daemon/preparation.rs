@@ -20,11 +20,11 @@ pub(super) fn refusal(config: &Config, problem: impl ToString) -> OpenError {
 /// Creates the self-signed certificates that are missing, expired, or unusable. etcd leaves its own
 /// in the same place, with P-521 keys that the TLS library does not support.
 pub(super) fn create_certificates(disk: &dyn Disk, config: &Config) -> Result<(), Box<dyn Error>> {
-    let Advertised { client, peer } = config.advertised(&config.addresses());
+    let Advertised { client, peer } = config.advertised(&config.addresses);
     let hosts = [&client, &peer].into_iter().flat_map(|at| Address::parse(at)).map(|at| at.host);
     let hosts: Vec<&str> = hosts.chain(["localhost", "127.0.0.1"]).collect();
 
-    for files in &config.tls_options.self_signed {
+    for files in &config.tls.self_signed {
         let loaded = beachdb_tls::check_dates(disk, &files.cert, os::wall_clock())
             .and_then(|()| ServerTls::load(disk, files, None, &Default::default()));
         if let Err(why) = loaded {
@@ -49,7 +49,7 @@ pub(super) fn prepare_directory(
     tls: Option<&PeerTls>,
 ) -> Result<Option<Opening>, ServerError> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
-    let directory = Directory::read(disk, config.values());
+    let directory = Directory::read(disk, &config.settings);
     let StartPlan { source, guards_early, force, first_region } =
         StartPlan::new(config, at, restore.is_some(), directory)
             .map_err(|why| refusal(config, why))?;

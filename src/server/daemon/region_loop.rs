@@ -72,9 +72,9 @@ impl Unopened {
         ports: Ports,
         reloader: &Reloader,
     ) -> Result<Self, ServerError> {
-        let (disk, Config { tls, tls_options, .. }) = (reloader.disk(), reloader.config());
-        let fingerprint = tls.fingerprint(&*disk, tls_options);
-        let certificates = tls.load(&*disk, tls_options)?;
+        let (disk, tls) = (reloader.disk(), &reloader.config().tls);
+        let fingerprint = tls.fingerprint(&*disk);
+        let certificates = tls.load(&*disk)?;
         Ok(Self { system, ports, certificates, fingerprint })
     }
 
@@ -126,7 +126,7 @@ impl RegionLoop {
             preparation::finish(&*env.disk, config, node)?;
         }
         let exit_check = ExitCheck::prepare(&*env.disk, &place.dir);
-        node.set_settings(reloader.shown());
+        node.set_settings(config.status());
         node.set_certificates(certificates.expiry());
 
         // 3. Set up the links. Their handshakes need the identity from the data directory.
@@ -162,12 +162,12 @@ impl RegionLoop {
         system.write_on_panic(dumper.clone());
         let prints_ready =
             place.further.is_none() || process.lacks_ready_line.swap(false, Ordering::SeqCst);
-        let tls = TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client);
+        let disk = Arc::clone(&env.disk);
         let settings = LoopConfig {
             reloader,
             prints_ready,
             on_terminal: process.on_terminal,
-            tls: tls.polling(config.tls_options.clone(), fingerprint),
+            tls: TlsConfig::new(config.tls.clone(), disk, certificates.client, fingerprint),
             is_etcd_member: place.opening.is_etcd_member,
             rules: ClientRules::of(config),
         };
@@ -309,26 +309,16 @@ fn open_node(
     node.root = place.further.map(|_| config.get(&settings::DATA_DIR));
     node.new_cluster = ClusterUid::drawn(random.next_u64());
     // The default must not prevent an upgrade from the first release, which has no compression.
-    let is_chosen = config.values().origin(settings::COMPRESSION.setting.name) != Origin::Default;
+    let is_chosen = config.settings.origin(settings::COMPRESSION.setting.name) != Origin::Default;
     if is_chosen {
         node.compression = config.get(&settings::COMPRESSION);
     }
     node.logins = config.get(&settings::AUTH);
     // A lower limit applies only to etcd's API.
-    let txn_ops = config.values().find(&settings::ETCD_MAX_TXN_OPS).unwrap_or(0);
+    let txn_ops = config.settings.find(&settings::ETCD_MAX_TXN_OPS).unwrap_or(0);
     node.max_txn_ops = txn_ops.clamp(node.max_txn_ops, MAX_BATCH_OPS);
     budget.set_fixed_sizes(&mut node);
-    node.change_buffer_bytes = budget.change_buffer_bytes() as usize;
-    let tuning = budget.tuning();
-    node.reserve_bytes = tuning.reserve_bytes;
-    node.memtable_bytes = tuning.memtable_bytes;
-    node.request_memory = tuning.request_memory;
-    node.snapshot_rate = tuning.snapshot_rate;
-    node.idle_timeout_ms = tuning.idle_timeout_ms;
-    node.cache_bytes = tuning.cache_bytes;
-    node.history_ns = tuning.history_ns;
-    node.expects_archive = tuning.expects_archive;
-    node.is_standby = tuning.is_standby;
+    budget.set_live_settings(&mut node);
     node.archiver_wait_ns = 4 * beachdb_archive::archiver::REPORT_NS;
     node.peer_address.clone_from(&place.advertised.peer);
     node.client_address.clone_from(&place.advertised.client);
@@ -342,7 +332,7 @@ fn open_node(
     node.watches_health = true;
     node.moves_leader = config.get(&settings::MOVE_LEADER);
     node.compresses_dense_tables = !is_chosen;
-    node.name = config.node_name().filter(|_| place.further.is_none());
+    node.name = config.settings.find(&settings::NODE_NAME).filter(|_| place.further.is_none());
     node.keeps_address = place.opening.keeps_address;
     node.has_etcd_flags = place.opening.is_etcd_member;
     system.open_node(node, env.clone())

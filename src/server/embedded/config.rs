@@ -90,7 +90,7 @@ impl ServerConfig {
         let loaded = given.load(&disk);
         let mut config =
             loaded.map_err(|problems| EmbeddedError::Settings(problems.to_string()))?;
-        for warning in config.warnings() {
+        for warning in &config.warnings {
             log::warn!("start: a setting looks like a mistake reason={warning:?}");
         }
         config.sizes.is_temporary = temporary.is_some();

@@ -61,9 +61,10 @@ pub(super) fn apply(cx: &mut Context, regions: usize) {
     cx.records.set_threshold(cx.limits.slow_log);
 
     cx.service.node_mut().set_max_open_tables(cx.limits.open_tables);
-    let budget = Budget::new(cx.settings.reloader.config(), regions);
-    cx.service.tune(cx.now, budget.tuning());
-    cx.service.node_mut().set_settings(cx.settings.reloader.shown());
+    let mut config = cx.service.node().config().clone();
+    Budget::new(cx.settings.reloader.config(), regions).set_live_settings(&mut config);
+    cx.service.tune(cx.now, config);
+    cx.service.node_mut().set_settings(cx.settings.reloader.config().status());
 
     // A shorter timeout may expire before the planned sweep.
     cx.sweep_by(cx.now);
@@ -83,7 +84,12 @@ mod tests {
         let (env, sim) = sim::env(1);
         let identity = Identity { cert: "cert.pem".into(), key: "key.pem".into() };
         let client = Some(ClientPort { identity, client_ca: None, client_crl: None });
-        let mut config = TlsConfig::new(TlsFiles { client, peer: None }, env.disk, None);
+        let mut config = TlsConfig::new(
+            TlsFiles { client, peer: None, ..TlsFiles::default() },
+            env.disk,
+            None,
+            0,
+        );
         read_certificates(&mut config, &*env.jobs, true);
         assert_eq!((env.jobs.outstanding(), sim.jobs.queued(Lane::Settings)), (1, 1));
     }

@@ -2,7 +2,7 @@
 //! observes them.
 
 use beachdb_base::Nanos;
-use beachdb_node::{Action, Event, Node, Tuning};
+use beachdb_node::{Action, Event, Node, NodeConfig};
 use beachdb_proto::{Command, Opcode};
 
 /// The sans-I/O core behind the sockets. By default, each call goes to [`Service::node`].
@@ -34,8 +34,8 @@ pub trait Service {
     }
 
     /// Puts new sizes in force.
-    fn tune(&mut self, now: Nanos, tuning: Tuning) {
-        self.node_mut().tune(now, tuning);
+    fn tune(&mut self, now: Nanos, config: NodeConfig) {
+        self.node_mut().tune(now, config);
     }
 
     /// Whether the node is draining, and its leadership transfer is not finished.

@@ -222,7 +222,7 @@ fn assemble(
         reloader: Reloader::new(Given::default(), config, logging, Arc::clone(&env.disk)),
         prints_ready: true,
         on_terminal: false,
-        tls: TlsConfig::new(Default::default(), Arc::clone(&env.disk), tls),
+        tls: TlsConfig::new(Default::default(), Arc::clone(&env.disk), tls, 0),
         is_etcd_member: false,
         rules: Default::default(),
     };

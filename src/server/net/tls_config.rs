@@ -12,15 +12,11 @@ use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_env::Disk;
 use beachdb_env::os::wall_clock;
 use beachdb_node::CertificateExpiry;
+use beachdb_tls::Policy;
 use beachdb_tls::{ClientTls, Clients, Identity, ServerTls, Session, TlsError, check_dates};
-use beachdb_tls::{NODE_NAME, Policy};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The default name in the certificates of nodes. It is not an address, because the address of a
-/// node can change.
-pub(crate) const PEER_NAME: &str = NODE_NAME;
 
 /// The time between two comparisons of the files.
 const POLL_NS: u64 = 1_000_000_000;
@@ -28,11 +24,18 @@ const DAY_S: u64 = 86_400;
 /// The log warns of a certificate that has fewer days left when it is read.
 const WARN_DAYS: u64 = 14;
 
-/// The files with the certificates of both ports. `None` turns the TLS of a port off.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// The certificate files and the TLS settings of both ports. `None` turns the TLS of a port off.
+#[derive(Clone, Debug, Default)]
 pub struct TlsFiles {
     pub client: Option<ClientPort>,
     pub peer: Option<PeerPort>,
+    pub client_policy: Policy,
+    pub peer_policy: Policy,
+    pub peer_crl: Option<PathBuf>,
+    /// Whether the certificate of a node that dials must name this node, or one of the members.
+    pub checks_callers: bool,
+    /// The certificates that the start creates.
+    pub self_signed: Vec<Identity>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,25 +56,6 @@ pub struct PeerPort {
     /// The name that every node's certificate must have. With `*`, a dialed node's
     /// certificate must have the dialed host instead.
     pub name: String,
-}
-
-/// The TLS settings besides the [`TlsFiles`].
-#[derive(Clone, Debug, Default)]
-pub(crate) struct TlsOptions {
-    pub client: Policy,
-    pub peer: Policy,
-    pub peer_crl: Option<PathBuf>,
-    /// Whether the certificate of a node that dials must name this node, or one of the members.
-    pub checks_callers: bool,
-    /// The certificates that the start creates.
-    pub self_signed: Vec<Identity>,
-}
-
-impl TlsOptions {
-    /// Checks the certificate that [`TlsFiles::check_dates`] does not know.
-    pub fn check_dates(&self, disk: &dyn Disk) -> Result<(), TlsError> {
-        self.peer.dials_as.iter().try_for_each(|own| check_dates(disk, &own.cert, wall_clock()))
-    }
 }
 
 /// TLS between nodes: each side sends a certificate of the same CA.
@@ -145,47 +129,47 @@ impl Certificates {
 }
 
 impl TlsFiles {
+    const fn is_on(&self) -> bool {
+        self.client.is_some() || self.peer.is_some()
+    }
+
     /// Checks that the node's own certificates are valid now.
     pub fn check_dates(&self, disk: &dyn Disk) -> Result<(), TlsError> {
         let client = self.client.iter().map(|port| &port.identity);
-        let peer = self.peer.iter().map(|port| &port.identity);
+        let peer = self.peer.iter().map(|port| &port.identity).chain(&self.peer_policy.dials_as);
         client.chain(peer).try_for_each(|own| check_dates(disk, &own.cert, wall_clock()))
     }
 
     /// A hash of their contents.
-    pub(crate) fn fingerprint(&self, disk: &dyn Disk, options: &TlsOptions) -> u64 {
+    pub(crate) fn fingerprint(&self, disk: &dyn Disk) -> u64 {
         let client =
             self.client.iter().flat_map(|ClientPort { identity, client_ca, client_crl }| {
                 [&identity.cert, &identity.key].into_iter().chain(client_ca).chain(client_crl)
             });
         let peer =
             self.peer.iter().flat_map(|port| [&port.identity.cert, &port.identity.key, &port.ca]);
-        let dialing = options.peer.dials_as.iter().flat_map(|own| [&own.cert, &own.key]);
-        let all = client.chain(peer).chain(dialing).chain(&options.peer_crl);
+        let dialing = self.peer_policy.dials_as.iter().flat_map(|own| [&own.cert, &own.key]);
+        let all = client.chain(peer).chain(dialing).chain(&self.peer_crl);
         beachdb_tls::fingerprint(disk, all.map(PathBuf::as_path))
     }
 
-    pub(crate) fn load(
-        &self,
-        disk: &dyn Disk,
-        options: &TlsOptions,
-    ) -> Result<Certificates, TlsError> {
+    pub(crate) fn load(&self, disk: &dyn Disk) -> Result<Certificates, TlsError> {
         let client = |port: &ClientPort| {
             let crl = port.client_crl.as_deref();
             let clients = port.client_ca.as_deref().map(|ca| Clients { ca, crl, name: None });
-            ServerTls::load(disk, &port.identity, clients, &options.client)
+            ServerTls::load(disk, &port.identity, clients, &self.client_policy)
                 .map(|tls| tls.with_protocols(&["h2", "http/1.1"]))
         };
         let peer = |port: &PeerPort| -> Result<PeerTls, TlsError> {
-            let policy = &Policy { refuses_1_2: true, ..options.peer.clone() };
+            let policy = &Policy { refuses_1_2: true, ..self.peer_policy.clone() };
             let nodes =
-                Clients { ca: &port.ca, crl: options.peer_crl.as_deref(), name: Some(&port.name) };
+                Clients { ca: &port.ca, crl: self.peer_crl.as_deref(), name: Some(&port.name) };
             let callers = if policy.trusts_all_nodes { None } else { Some(nodes) };
             Ok(PeerTls {
                 server: ServerTls::load(disk, &port.identity, callers, policy)?,
                 client: ClientTls::of_node(disk, &port.identity, nodes, policy)?,
                 // A list of allowed names already tells members from applications.
-                checks_callers: options.checks_callers && policy.names == Default::default(),
+                checks_callers: self.checks_callers && policy.names == Default::default(),
             })
         };
         Ok(Certificates {
@@ -225,7 +209,6 @@ struct Fingerprints {
 /// certificates.
 pub(crate) struct TlsConfig {
     files: TlsFiles,
-    options: TlsOptions,
     disk: Arc<dyn Disk>,
     /// Each [`Place`] holds a clone, so the reference count gives the number of handshakes.
     places: Arc<()>,
@@ -251,27 +234,25 @@ impl TlsConfig {
         self.client.is_some()
     }
 
-    /// With the certificates of the client port that were read from `files`.
-    pub fn new(files: TlsFiles, disk: Arc<dyn Disk>, client: Option<ServerTls>) -> Self {
+    /// With the certificates of the client port that were read from `files`. The files had the
+    /// fingerprint `loaded` before that, and are reloaded whenever they change.
+    pub fn new(
+        files: TlsFiles,
+        disk: Arc<dyn Disk>,
+        client: Option<ServerTls>,
+        loaded: u64,
+    ) -> Self {
+        let fingerprints = Fingerprints { loaded, ..Fingerprints::default() };
+        let poll_at = files.is_on().then_some(Nanos::ZERO);
         Self {
             files,
-            options: TlsOptions::default(),
             disk,
             places: Arc::default(),
             client,
             running_reads: 0,
-            fingerprints: Fingerprints::default(),
-            poll_at: None,
+            fingerprints,
+            poll_at,
         }
-    }
-
-    /// Reloads the files whenever they change. They had this fingerprint before they were loaded.
-    #[must_use]
-    pub(crate) fn polling(mut self, options: TlsOptions, fingerprint: u64) -> Self {
-        self.options = options;
-        self.fingerprints.loaded = fingerprint;
-        self.poll_at = (self.files != TlsFiles::default()).then_some(Nanos::ZERO);
-        self
     }
 
     /// When the files are compared next. A file system that hangs gets only one job.
@@ -320,21 +301,20 @@ impl TlsConfig {
         &mut self,
         is_requested: bool,
     ) -> Option<impl FnOnce() -> Reading + use<>> {
-        if self.files == TlsFiles::default() {
+        if !self.files.is_on() {
             return None;
         }
 
         self.running_reads += 1;
-        let (files, options) = (self.files.clone(), self.options.clone());
+        let files = self.files.clone();
         let disk = Arc::clone(&self.disk);
         let Fingerprints { loaded, seen, .. } = self.fingerprints;
         Some(move || {
-            let fingerprint = files.fingerprint(&*disk, &options);
+            let fingerprint = files.fingerprint(&*disk);
             let is_due = is_requested || fingerprint != loaded && fingerprint == seen;
             let certificates = is_due.then(|| {
                 files.check_dates(&*disk)?;
-                options.check_dates(&*disk)?;
-                files.load(&*disk, &options)
+                files.load(&*disk)
             });
             Reading { fingerprint, certificates, is_requested }
         })

@@ -18,8 +18,8 @@ impl Default for Outputs {
 
 impl Outputs {
     pub fn of(config: &Config) -> Self {
-        let names = config.values().list(&settings::LOG_OUTPUTS);
-        Self { names, has_etcd_flags: config.has_etcd_flags() }
+        let names = config.settings.list(&settings::LOG_OUTPUTS);
+        Self { names, has_etcd_flags: config.has_etcd_flags }
     }
 
     pub fn is_terminal(&self) -> bool {

@@ -64,10 +64,19 @@ fn defaults_are_those_of_etcd() {
         let line = line(command);
         let config = load(&line);
         assert_eq!(config.data_dir(), Path::new("default.etcd"));
-        assert_eq!((config.listen.port(), config.peer_listen.port()), (2379, 2380));
-        assert!(config.listen.ip().is_loopback() && config.peer_listen.ip().is_loopback());
-        assert_eq!((config.http, &config.formation), (None, &Formation::Alone));
-        assert_eq!(config.node_name().as_deref(), Some("default"));
+        assert_eq!(
+            (config.addresses.first_for_clients().port(), config.addresses.peer[0].port()),
+            (2379, 2380)
+        );
+        assert!(
+            config.addresses.first_for_clients().ip().is_loopback()
+                && config.addresses.peer[0].ip().is_loopback()
+        );
+        assert_eq!(
+            (config.addresses.http.first().copied(), &config.formation),
+            (None, &Formation::Alone)
+        );
+        assert_eq!(config.settings.find(&settings::NODE_NAME).as_deref(), Some("default"));
         assert_eq!(line.ignored_warning(), None);
     }
 }
@@ -77,9 +86,9 @@ fn command_of_kubeadm() {
     let line = line(KUBEADM);
     let config = load(&line);
     let node = config.get(&settings::NODE_ID);
-    assert_eq!(config.addresses().listen.len(), 2);
+    assert_eq!(config.addresses.listen.len(), 2);
     assert_eq!(config.advertise.as_deref(), Some("192.0.2.2:2379"));
-    assert_eq!(config.http.map(|at| at.port()), Some(2381));
+    assert_eq!(config.addresses.http.first().map(|at| at.port()), Some(2381));
     assert_eq!(config.tls.client.unwrap().client_ca.unwrap(), Path::new("/ca.crt"));
     assert_eq!(config.tls.peer.unwrap().name, "*");
     let [a, b] = ["192.0.2.1:2380", "192.0.2.2:2380"].map(node_at);
@@ -235,13 +244,13 @@ peer-transport-security:\r\n  <<: *tls\r\n  client-cert-auth: yes\r\n  allowed-c
     ] {
         assert_eq!(setting(&line, name).as_deref(), Some(value));
     }
-    assert_eq!(load(&line).tls_options.peer.names.common, ["a", "b"]);
+    assert_eq!(load(&line).tls.peer_policy.names.common, ["a", "b"]);
 }
 
 #[test]
 fn auto_tls_never_weakens_a_ca() {
     let config = load(&line(&format!("{KUBEADM} --peer-auto-tls --auto-tls")));
-    assert!(!config.tls_options.peer.trusts_all_nodes && config.tls_options.self_signed.is_empty());
+    assert!(!config.tls.peer_policy.trusts_all_nodes && config.tls.self_signed.is_empty());
 }
 
 #[test]

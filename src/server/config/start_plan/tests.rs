@@ -126,9 +126,9 @@ fn load(command: &[&str], parts: &[Has]) -> Result<Config, Problems> {
 
 fn plan(command: &[&str], parts: &[Has]) -> Result<StartPlan, Refusal> {
     let config = load(command, parts).unwrap();
-    let mut directory = Directory::read(&disk_with(parts), config.values());
+    let mut directory = Directory::read(&disk_with(parts), &config.settings);
     directory.is_removed = parts.iter().any(|part| matches!(part, RemovedRegion));
-    let at = config.advertised(&config.addresses());
+    let at = config.advertised(&config.addresses);
     StartPlan::new(&config, &at, config.purpose != Purpose::Run, directory)
 }
 
@@ -295,7 +295,7 @@ fn listed_name_may_resolve_to_the_advertised_address() {
 
 #[test]
 fn import_of_one_member_warns_of_the_others() {
-    let warnings = |list| load(&[ETCD, URL, LIST], &[Etcdutl(list)]).unwrap().warnings().to_vec();
+    let warnings = |list| load(&[ETCD, URL, LIST], &[Etcdutl(list)]).unwrap().warnings;
     assert!(warnings(&[B])[0].starts_with("etcdutl was given only one member"));
     assert_eq!(warnings(&[A, B]), Vec::<String>::new());
 }

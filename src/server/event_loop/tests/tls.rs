@@ -88,8 +88,8 @@ impl Turning {
     fn between_nodes(&mut self) -> PeerTls {
         let name = "beach.example".to_owned();
         let port = PeerPort { identity: identity("beach"), ca: CA.into(), name };
-        let tls = TlsFiles { client: None, peer: Some(port) }
-            .load(&self.disk, &Default::default())
+        let tls = TlsFiles { client: None, peer: Some(port), ..TlsFiles::default() }
+            .load(&self.disk)
             .unwrap()
             .peer;
         self.it.cx.peers.tls = tls.clone();

@@ -13,8 +13,8 @@ use beachdb_env::sim;
 use beachdb_env::{Env, Random};
 use beachdb_node::NodeState;
 use beachdb_proto::Survey;
-use beachdb_server::read_settings;
 use beachdb_server::restore::{self, RestoreArgs};
+use beachdb_server::{Command, read_settings};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -229,12 +229,9 @@ pub fn restore_with(
     };
 
     let (cli, _, config) = read_settings(words, &*env.disk).map_err(failed)?;
-    let args = RestoreArgs {
-        from: from.into(),
-        no_start: true,
-        range_end: None,
-        config: None,
-        settings: cli.settings,
+    let args = match cli.command {
+        Some(Command::Restore(args)) => args,
+        _ => RestoreArgs { from: from.into(), no_start: true, ..RestoreArgs::default() },
     };
     restore::run(&args, &config, &env, &mut site.random, &mut io::sink())
         .map_err(|it| failed(it.to_string()))

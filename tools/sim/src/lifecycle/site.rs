@@ -17,7 +17,7 @@ use beachdb_env::Random;
 use beachdb_env::sim::{CrashKind, SimRandom};
 use beachdb_node::{NodeState, RejoinError};
 use beachdb_raft::Role;
-use beachdb_server::rejoin::{self, RejoinArgs, RejoinCommandError};
+use beachdb_server::rejoin::{self, RejoinArgs};
 use std::cell::RefMut;
 use std::collections::BTreeMap;
 use std::io;
@@ -187,7 +187,8 @@ impl Site {
             rejoin::run(&args, disk, random, &mut io::empty(), &mut io::sink())
         });
         match result {
-            Ok(()) | Err(RejoinCommandError::Rejoin(RejoinError::NoData { .. })) => {}
+            Ok(()) => {}
+            Err(error) if matches!(error.downcast_ref(), Some(RejoinError::NoData { .. })) => {}
             Err(error) => return broken("rejoin-refused", format!("n{}: {error}", slot + 1)),
         }
 

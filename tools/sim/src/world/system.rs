@@ -13,7 +13,7 @@ use beachdb_env::sim::{SimClock, SimDisk, SimHandles, SimJobs, SimRandom};
 use beachdb_env::{Env, Random};
 use beachdb_node::Action;
 use beachdb_node::Node;
-use beachdb_node::{Event, NodeConfig, OpenError, Origin, Tuning};
+use beachdb_node::{Event, NodeConfig, OpenError, Origin};
 use beachdb_proto::AdminRequest;
 use beachdb_proto::{Command, Operation};
 use beachdb_raft::Message;
@@ -191,7 +191,7 @@ impl Service for ObservedNode {
     }
 
     /// The node keeps its tiny sizes when the number of regions changes.
-    fn tune(&mut self, _now: Nanos, _tuning: Tuning) {}
+    fn tune(&mut self, _now: Nanos, _config: NodeConfig) {}
 }
 
 /// What an event lets a follower commit, if it is an append.
