@@ -73,7 +73,9 @@ trait Transport: std::fmt::Debug {
     /// Bytes that it has received and not passed on.
     fn input_bytes(&self) -> usize;
     /// Bytes of responses that wait for the client's flow control.
-    fn blocked_bytes(&self) -> usize;
+    fn blocked_bytes(&self) -> usize {
+        0
+    }
     /// The part of them that belongs to RangeStream. Its client may pause between two messages, and
     /// never retries the call. Each such call holds at most one page.
     fn paused_list_bytes(&self) -> usize {

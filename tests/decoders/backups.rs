@@ -82,13 +82,13 @@ pub fn etcd_snapshot(data: &[u8]) {
     file.extend(ring::digest::digest(&ring::digest::SHA256, &file).as_ref());
     let Ok(snapshot) = SnapshotFile::open(&file[..]) else { return };
     let mut newest = SequenceNumber::ZERO;
-    let last = snapshot.each_change::<String>(|change| {
+    let history = snapshot.read_history::<String>(|change| {
         assert!((1..=MAX_KEY_BYTES).contains(&change.key.len()));
         assert!(change.put.is_none_or(|(version, _)| version.created <= version.modified));
         newest = newest.max(change.revision);
         Ok(())
     });
-    assert!(last.ok().is_none_or(|last| newest <= last));
+    assert!(history.ok().is_none_or(|history| newest <= *history.end()));
     drop(snapshot.leases().and(snapshot.access()));
 }
 
@@ -139,7 +139,7 @@ pub fn etcd_snapshot_seeds() -> Vec<Vec<u8>> {
     let len = seed.len();
     seed.extend(ring::digest::digest(&ring::digest::SHA256, &seed).as_ref());
     let snapshot = SnapshotFile::open(&seed[..]).unwrap();
-    assert_eq!(snapshot.each_change::<String>(|_| Ok(())), Ok(SequenceNumber(3)));
+    assert_eq!(*snapshot.read_history::<String>(|_| Ok(())).unwrap().end(), SequenceNumber(3));
     assert_eq!((snapshot.leases().unwrap().len(), snapshot.access().unwrap().len()), (1, 4));
     vec![seed[..len].to_vec()]
 }

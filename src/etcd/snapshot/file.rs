@@ -131,16 +131,9 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
         Ok(floor)
     }
 
-    /// Calls `visit` with each version of each key, and returns the last revision.
-    pub fn each_change<E: From<String>>(
-        &self,
-        visit: impl FnMut(StoredChange) -> Result<(), E>,
-    ) -> Result<SequenceNumber, E> {
-        Ok(*self.read_history(visit)?.end())
-    }
-
-    /// The same, but it returns the revisions whose state is complete. A version that exceeds a
-    /// limit is skipped if a later change has replaced it, and the history then begins there.
+    /// Calls `visit` with each version of each key, and returns the revisions whose state is
+    /// complete. A version that exceeds a limit is skipped if a later change has replaced it, and
+    /// the history then begins there.
     pub fn read_history<E: From<String>>(
         &self,
         mut visit: impl FnMut(StoredChange) -> Result<(), E>,
@@ -316,7 +309,7 @@ mod tests {
     fn read(file: &[u8]) -> Result<Entries, String> {
         let snapshot = SnapshotFile::open(file)?;
         let mut entries = Vec::new();
-        snapshot.each_change::<String>(|StoredChange { key, put, .. }| {
+        snapshot.read_history::<String>(|StoredChange { key, put, .. }| {
             entries.push((key.to_vec(), put.map(|(_, value)| value.to_vec()).unwrap_or_default()));
             Ok(())
         })?;
@@ -345,8 +338,8 @@ mod tests {
         let entries = [(b"k".to_vec(), vec![1]), (vec![], vec![])];
         let file = seal(database(&entries));
         assert_eq!(read(&file).unwrap(), entries[..1]);
-        let last = SnapshotFile::open(&file[..]).unwrap().each_change::<String>(|_| Ok(()));
-        assert_eq!(last, Ok(SequenceNumber(3)));
+        let history = SnapshotFile::open(&file[..]).unwrap().read_history::<String>(|_| Ok(()));
+        assert_eq!(*history.unwrap().end(), SequenceNumber(3));
     }
 
     fn entries() -> impl Strategy<Value = Entries> {

@@ -70,8 +70,4 @@ impl Transport for DeferredHandshake {
     fn input_bytes(&self) -> usize {
         0
     }
-
-    fn blocked_bytes(&self) -> usize {
-        0
-    }
 }

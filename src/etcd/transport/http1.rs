@@ -239,8 +239,4 @@ impl Transport for Http1 {
     fn input_bytes(&self) -> usize {
         self.connection.input.len()
     }
-
-    fn blocked_bytes(&self) -> usize {
-        0
-    }
 }

@@ -341,13 +341,6 @@ impl<'b> Head<'b> {
     }
 }
 
-fn complete<T>(status: Status<T>) -> Option<T> {
-    match status {
-        Status::Complete(parsed) => Some(parsed),
-        Status::Partial => None,
-    }
-}
-
 fn parse_length(value: &[u8], syntax: Syntax) -> Option<u64> {
     let text = std::str::from_utf8(value).ok()?;
     match syntax {
@@ -434,7 +427,7 @@ impl Body {
 
     fn chunk_size(&self, input: &[u8]) -> Result<Option<(usize, State)>, FramingError> {
         let parsed = httparse::parse_chunk_size(input).map_err(|_| FramingError::BadChunk)?;
-        let Some((used, left)) = complete(parsed) else { return Ok(None) };
+        let Status::Complete((used, left)) = parsed else { return Ok(None) };
         // `httparse` takes a line without a digit for the last chunk, and a line feed for a part of
         // the extensions. A proxy may end such a request elsewhere.
         let is_ambiguous = !input[0].is_ascii_hexdigit() || input[..used - 1].contains(&b'\n');
@@ -449,7 +442,8 @@ impl Body {
         match self.syntax {
             Syntax::Strict => match httparse::parse_headers(input, &mut [EMPTY_HEADER; MAX_FIELDS])
             {
-                Ok(parsed) => Ok(complete(parsed).map(|(used, _)| (used, State::Complete))),
+                Ok(Status::Complete((used, _))) => Ok(Some((used, State::Complete))),
+                Ok(Status::Partial) => Ok(None),
                 Err(_) => Err(FramingError::BadChunk),
             },
             Syntax::Lenient => {

@@ -195,7 +195,7 @@ fn download(daemon: &Daemon, meanwhile: impl FnOnce()) -> Vec<u8> {
 
 fn pairs_in(file: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut pairs = BTreeMap::new();
-    let read = SnapshotFile::open(file).expect("it is whole").each_change::<String>(|change| {
+    let read = SnapshotFile::open(file).expect("it is whole").read_history::<String>(|change| {
         if let Some((_, value)) = change.put {
             assert!(pairs.insert(change.key.to_vec(), value.to_vec()).is_none());
         }
