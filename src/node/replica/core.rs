@@ -5,13 +5,12 @@ use crate::replica::disk::read_faults::ReadFaults;
 use crate::replica::lifecycle::Lifecycle;
 use crate::{Identity, NodeConfig, Tally};
 use beachdb_base::recorder::TraceRing;
-use beachdb_base::{ClusterUid, LogIndex, Membership, ReplicaId, SequenceNumber};
+use beachdb_base::{ClusterUid, LogIndex, Membership, ReplicaId};
 use beachdb_env::Env;
 use beachdb_raft::{Raft, Role};
 use beachdb_raft_log::RaftLog;
 use beachdb_store::apply::Replicated;
 use beachdb_store::kv::Machine;
-use beachdb_store::txn::Before;
 
 /// The context of the replica's parts. A part keeps its own state private, and receives the core
 /// as a parameter.
@@ -61,18 +60,5 @@ impl Core {
     /// The membership at the last flush, and the entry that set it. A snapshot carries both.
     pub fn durable_membership(&self) -> Option<&(LogIndex, Membership)> {
         self.replicated.members_at(self.machine.flushed_applied().0)
-    }
-
-    /// The state at `at`. A transaction may read older states from `oldest` on.
-    pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_> {
-        let max_tombstones = self.config.max_tombstones;
-        Before {
-            recent: None,
-            machine: &self.machine,
-            leases: self.replicated.leases(),
-            at,
-            oldest,
-            max_tombstones,
-        }
     }
 }

@@ -1099,7 +1099,9 @@ impl Replica {
 
     /// The state at `at`. A transaction may read older states from `oldest` on.
     pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_> {
-        self.core.state_at(at, oldest)
+        let Core { machine, replicated, config, .. } = &self.core;
+        let (leases, max_tombstones) = (replicated.leases(), config.max_tombstones);
+        Before { recent: None, machine, leases, at, oldest, max_tombstones }
     }
 
     /// Where clients reach the leader; empty if this node leads, or the address is not known.

@@ -33,7 +33,6 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_APPLIED_RANGE_DELETES, SEGMENTS_AT_OPEN};
 use beachdb_base::trace::{Stage, StageStats};
-use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_engine::WriteState;
 use beachdb_env::{JobId, Lane};
@@ -449,7 +448,12 @@ impl Applier {
             // It is kept even if no entry waits for it yet.
             (ApplyDone::ReadAhead(found), waiting) => {
                 self.prefetch.keep(core, found);
-                return Ok(waiting.and_then(|entries| self.after_read_ahead(entries)));
+                let Some(entries) = waiting else { return Ok(None) };
+                // An entry with many keys needs several jobs. It is judged again after the last.
+                match self.prefetch.job_for(entries[0].index) {
+                    Some(job) => self.wait.begin(Need::Job(job), entries),
+                    None => return Ok(Some(entries)),
+                }
             }
             (_, None) => {}
             (ApplyDone::Answers(answers), Some(entries)) => {
@@ -476,52 +480,31 @@ impl Applier {
         answers: Result<Answers, ReadFault>,
         entries: Vec<Entry>,
     ) -> Option<Vec<Entry>> {
-        match answers {
-            Ok(answers) => self.judge.add_answers(answers),
-            Err(fault) => {
-                // A retry changes nothing, so it needs no outcome to be applied.
-                let Entry { index, payload, .. } = &entries[0];
-                if core.replicated.repeated(*index, &BatchRef::of_valid(payload)).is_none() {
-                    let has_conditions = BatchRef::of_valid(payload).has_conditions();
-                    let which = if has_conditions { "in the conditions of" } else { "for" };
-                    self.read_failed(core, now, entries, which, &fault);
-                    return None;
-                }
-                core.read_faults.met(now, &fault.to_string());
-                self.judge.unreadable_retry = *index;
+        let fault = match answers {
+            Ok(answers) => {
+                self.judge.add_answers(answers);
+                return Some(entries);
             }
-        }
-        Some(entries)
-    }
-
-    /// Returns the entries that have waited for a job that reads ahead, if apply can continue.
-    fn after_read_ahead(&mut self, entries: Vec<Entry>) -> Option<Vec<Entry>> {
-        // An entry with many keys needs several jobs. It is judged again after the last one.
-        if let Some(job) = self.prefetch.job_for(entries[0].index) {
-            self.wait.begin(Need::Job(job), entries);
-            return None;
-        }
-        Some(entries)
-    }
-
-    /// The first of `entries` needs keys that cannot be read. `which` names them in the message.
-    fn read_failed(
-        &mut self,
-        core: &mut Core,
-        now: Nanos,
-        entries: Vec<Entry>,
-        which: &str,
-        fault: &ReadFault,
-    ) {
+            Err(fault) => fault,
+        };
         core.read_faults.met(now, &fault.to_string());
+
+        // A retry changes nothing, so it needs no outcome to be applied.
+        let (index, batch) = (entries[0].index, BatchRef::of_valid(&entries[0].payload));
+        if core.replicated.repeated(index, &batch).is_some() {
+            self.judge.unreadable_retry = index;
+            return Some(entries);
+        }
+
+        let which = if batch.has_conditions() { "in the conditions of" } else { "for" };
         let reason = format!(
             "this node has stopped applying log entries, because it cannot read the keys {which} \
-             entry {} ({fault}). The entry is committed and cannot be skipped. Other replicas \
-             continue. Repair the disk, or replace this member",
-            entries[0].index
+             entry {index} ({fault}). The entry is committed and cannot be skipped. Other replicas \
+             continue. Repair the disk, or replace this member"
         );
         log::error!("apply: stopped by a read error retry_ms=1000 reason={reason:?}");
         self.wait.fail(now, entries, reason);
+        None
     }
 
     /// The entries with which apply continues, if it is time to repeat a failed job.
@@ -598,8 +581,8 @@ impl Applier {
         }
     }
 
-    /// Buffers the changes of a plain batch for watches. [`Self::keys_changed`] buffers those of
-    /// transactions and leases.
+    /// Buffers the changes of a plain batch for watches. [`Self::record_judged_changes`] buffers
+    /// those of transactions and leases.
     fn buffer_changes(
         &mut self,
         core: &Core,
@@ -636,7 +619,10 @@ impl Applier {
                 if !plan.ranges.is_empty() {
                     self.deleted_keys.add(core, &plan);
                 }
-                self.keys_changed(core, last_seq, plan.changes, plan.ranges);
+                self.split.txn_applied(&plan.changes);
+                if self.keeps_changes(core) && plan.changes.len() + plan.ranges.len() > 0 {
+                    self.recent_changes.add_txn(last_seq, plan.changes, plan.ranges);
+                }
                 Some(KeptTxn::Summary(Arc::new(plan.summary)))
             }
             (_, Judged::Leases(_, endings)) => {
@@ -657,20 +643,6 @@ impl Applier {
             }
             (_, Judged::Duplicate(stored)) => stored?.txn,
             _ => None,
-        }
-    }
-
-    /// Reports the changes at `seq` to a pending split, and to watches.
-    fn keys_changed(
-        &mut self,
-        core: &Core,
-        seq: SequenceNumber,
-        changes: Vec<(Vec<u8>, Change)>,
-        ranges: Vec<DeletedRange>,
-    ) {
-        self.split.txn_applied(&changes);
-        if self.keeps_changes(core) && changes.len() + ranges.len() > 0 {
-            self.recent_changes.add_txn(seq, changes, ranges);
         }
     }
 
@@ -698,11 +670,8 @@ impl Applier {
         }
     }
 
-    /// Why the state is too old even for a stale read; `None` if it is not.
+    /// Why the state during the replay is too old even for a stale read; `None` if it is not.
     pub fn lacks_replay(&self, core: &Core, knows_region: bool) -> Option<ReplayLack> {
-        if self.has_caught_up(core) {
-            return None;
-        }
         match self.recorded {
             Some(to) if core.machine.applied().0 < to => Some(ReplayLack::Entries(to)),
             Some(_) if self.has_client_data && knows_region => None,

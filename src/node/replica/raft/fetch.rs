@@ -107,39 +107,23 @@ pub(crate) fn end(
     Fetch { to, session, lo }: Fetch,
     read: Result<Vec<Entry>, RaftLogError>,
 ) {
-    let entries = match read {
-        Ok(entries) => Some(entries),
-        Err(e) => {
-            unreadable(core, step, sender, lo, to, &e);
-            None
-        }
-    };
-    step.tell_raft(raft::Event::Fetched { to, session, entries });
-}
+    let error = read.as_ref().err().map(ToString::to_string);
+    step.tell_raft(raft::Event::Fetched { to, session, entries: read.ok() });
+    let Some(error) = error else { return };
 
-/// The entries from `lo` on were not read. Unless they were released normally, a snapshot must
-/// replace them. Raft asks again at every heartbeat, until a snapshot contains `lo`.
-fn unreadable(
-    core: &mut Core,
-    step: &mut Step<'_>,
-    sender: &mut Sender,
-    lo: LogIndex,
-    to: ReplicaId,
-    error: &RaftLogError,
-) {
+    // Unless the entries were released normally, a snapshot must replace them. Raft asks again at
+    // every heartbeat, until a snapshot contains `lo`.
     if lo < core.log.first_index() || core.raft.role() != Role::Leader {
         return;
     }
     if lo <= core.machine.releasable() {
         log::warn!(
-            "log: cannot read entries for a follower, sending a snapshot instead from={lo} to={to} error={:?}",
-            error.to_string()
+            "log: cannot read entries for a follower, sending a snapshot instead from={lo} to={to} error={error:?}"
         );
         LogRetention::release_through(core, step, lo);
     } else {
         log::warn!(
-            "log: cannot read entries for a follower, making a snapshot first from={lo} to={to} error={:?}",
-            error.to_string()
+            "log: cannot read entries for a follower, making a snapshot first from={lo} to={to} error={error:?}"
         );
         if lo <= core.machine.applied().0 {
             sender.wants_flush = true;

@@ -284,7 +284,7 @@ impl Sender {
         let Some(transfer) = self.transfers.get_mut(&to) else { return };
         if transfer.reading.is_none() && transfer.next == transfer.bytes() && transfer.sends_meta {
             let question = transfer.chunk(Bytes::new(), crc32c(&[]));
-            self.ask_receiver(step, to, question);
+            self.send_chunk(step, to, question);
         }
         self.read_pieces(core, step.now);
     }
@@ -310,12 +310,12 @@ impl Sender {
         }
     }
 
-    /// Sends an empty piece, to which the receiver replies with its progress.
-    fn ask_receiver(&mut self, step: &mut Step<'_>, to: ReplicaId, question: SnapshotChunk) {
+    /// Sends a piece. The receiver replies to an empty one with its progress.
+    fn send_chunk(&mut self, step: &mut Step<'_>, to: ReplicaId, chunk: SnapshotChunk) {
         let Some(transfer) = self.transfers.get_mut(&to) else { return };
         transfer.moved_at = step.now;
         self.counters.chunks += 1;
-        step.tell_raft(raft::Event::SendChunk { to, chunk: question });
+        step.tell_raft(raft::Event::SendChunk { to, chunk });
     }
 
     /// The connection for pieces broke. The pieces in flight may be lost.
@@ -323,7 +323,7 @@ impl Sender {
         let Some(transfer) = self.transfers.get_mut(&to) else { return };
         if transfer.reading.is_none() && transfer.awaits_reply() {
             let question = transfer.question();
-            self.ask_receiver(step, to, question);
+            self.send_chunk(step, to, question);
         }
     }
 
@@ -354,9 +354,7 @@ impl Sender {
                 transfer.sent.note(step.now, data.len() as u64);
                 self.counters.bytes += data.len() as u64;
                 let chunk = transfer.chunk(data, crc);
-                transfer.moved_at = step.now;
-                self.counters.chunks += 1;
-                step.tell_raft(raft::Event::SendChunk { to, chunk });
+                self.send_chunk(step, to, chunk);
                 self.pump(core, step, to);
             }
             Err(e) => {
@@ -466,7 +464,7 @@ impl Sender {
             transfer.moved_at = step.now;
             if transfer.reading.is_none() {
                 let question = transfer.question();
-                self.ask_receiver(step, to, question);
+                self.send_chunk(step, to, question);
             }
         }
         if !self.retries.is_empty() {
