@@ -7,6 +7,7 @@ use crate::replica::{Phase, Replica, Stored};
 use crate::requests::Requests;
 use crate::requests::admission::regions;
 use crate::requests::context::Context;
+use crate::requests::freshness::CommitNotice;
 use crate::requests::reads::disk;
 use crate::requests::tasks::{self, TaskJob};
 use crate::types::{Event, FatalError};
@@ -356,7 +357,8 @@ impl Node {
         if let Some((commit, shows_end)) = leaders_commit
             && term == cx.replica.raft().term()
         {
-            cx.freshness.leader_committed(&cx.replica, cx.now, after.min(cx.now), term, commit);
+            let notice = CommitNotice { term, commit, at: after.min(cx.now) };
+            cx.freshness.leader_committed(&cx.replica, cx.now, notice);
             if shows_end {
                 cx.replica.find_replay_target(commit);
             }

@@ -105,17 +105,9 @@ impl Freshness {
         self.at = self.at.max(Some(at));
     }
 
-    /// The leader of `term` has committed up to `commit`. Its notice arrived no earlier than
-    /// `after`.
-    pub fn leader_committed(
-        &mut self,
-        replica: &Replica,
-        now: Nanos,
-        after: Nanos,
-        term: Term,
-        commit: LogIndex,
-    ) {
-        self.notice(CommitNotice { term, commit, at: after });
+    /// Takes a notice of the leader, which arrived no earlier than `notice.at`.
+    pub fn leader_committed(&mut self, replica: &Replica, now: Nanos, notice: CommitNotice) {
+        self.notice(notice);
         self.update(replica, now);
     }
 

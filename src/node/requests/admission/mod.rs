@@ -110,7 +110,7 @@ impl Claim {
 }
 
 /// The sum of all reservations, and the speed at which they return.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Load {
     budget: Budget,
     range_deletes: usize,
@@ -254,7 +254,7 @@ impl BusyReason {
 const MANY_WRITES: usize = 16;
 
 /// The queue of admitted requests: its limits, its load, and its counters.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Admission {
     pub overload: OverloadTrace,
     /// Limits how many sessions a user may begin.
@@ -276,31 +276,16 @@ impl Admission {
     }
 
     pub fn new(max_requests: usize, memory: RequestMemory) -> Self {
-        let mut budget = Budget::default();
-        budget.set_limits(max_requests, &memory);
-        let load = Load {
-            budget,
-            range_deletes: 0,
-            grants: 0,
-            rate: ServiceRate::default(),
-            waits: std::array::from_fn(|queue| match queue {
-                WRITE_QUEUE => Wait::new(STANDING_QUEUE_WRITES),
-                _ => Wait::new(STANDING_QUEUE_REQUESTS),
-            }),
-        };
-        Self {
-            overload: OverloadTrace::default(),
-            session_pace: SessionPace::default(),
-            reply_memory: ReplyMemory::default(),
+        let waits = std::array::from_fn(|queue| match queue {
+            WRITE_QUEUE => Wait::new(STANDING_QUEUE_WRITES),
+            _ => Wait::new(STANDING_QUEUE_REQUESTS),
+        });
+        let mut load = Load { waits, ..Load::default() };
+        load.budget.set_limits(max_requests, &memory);
 
-            load: Rc::new(RefCell::new(load)),
-            stages: StageStats::default(),
-            counters: RequestCounters {
-                busy_by_reason: BusyReason::ALL.map(|reason| (reason.name().to_owned(), 0)).into(),
-                ..RequestCounters::default()
-            },
-            outcomes: Outcomes::default(),
-        }
+        let busy_by_reason = BusyReason::ALL.map(|reason| (reason.name().to_owned(), 0)).into();
+        let counters = RequestCounters { busy_by_reason, ..RequestCounters::default() };
+        Self { load: Rc::new(RefCell::new(load)), counters, ..Self::default() }
     }
 
     /// Reserves what a request needs, or returns its refusal. `is_light` tells whether its

@@ -82,12 +82,8 @@ fn lease_page(cx: &Context, ticket: &Slot, after: LeaseId) -> LeaseReply {
         cx.replica.rows().leases().after(after).filter(|(_, lease)| lease.is_open_to(user));
     let page = own.by_ref().take(MAX_REQUEST_LEASES);
     let leases = page.map(|(id, lease)| lease_info(cx, id, lease)).collect();
-    LeaseReply {
-        seq: cx.replica.machine().last_seq(),
-        leases,
-        more: own.next().is_some(),
-        keys: Vec::new(),
-    }
+    let seq = cx.replica.machine().last_seq();
+    LeaseReply { seq, leases, more: own.next().is_some(), ..LeaseReply::default() }
 }
 
 /// Whether a client of etcd's API asks for the lease of another user. The user then needs read

@@ -66,7 +66,7 @@ struct Renewal {
     denied: BTreeSet<LeaseId>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Round {
     number: u64,
     requests: Vec<Renewal>,
@@ -129,14 +129,7 @@ impl Rounds {
         self.begun += 1;
         let number =
             key_hash([seed[0], seed[1], seed[2], self.begun].map(u64::to_be_bytes).as_flattened());
-        self.in_flight.push(Round {
-            number,
-            requests,
-            urgency: Urgency::MayWait,
-            repeat: (Nanos::ZERO, Term::ZERO),
-            passed_at: Nanos::ZERO,
-            may_be_late: false,
-        });
+        self.in_flight.push(Round { number, requests, ..Round::default() });
     }
 
     /// The newest round's number, and the leases of all rounds in flight. Those of waiting requests

@@ -145,7 +145,7 @@ impl Extend<Watch> for FairQueue<Watch> {
 }
 
 /// Watches that were admitted and not answered.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Watches {
     ready: FairQueue<Watch>,
     /// The watches that wait for memory. They keep no changes, and look them up again.

@@ -58,14 +58,8 @@ struct Reads {
     list: Vec<(ChangeId, DiskRead<Outcome>)>,
 }
 
-impl std::fmt::Debug for Reads {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} reads", self.list.len())
-    }
-}
-
 /// The values that were looked up recently, and the watches that wait for more.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Previous {
     recent: RecentValues,
     job: Option<Promise<Values>>,

@@ -201,18 +201,10 @@ impl Waiting {
     ) -> (Vec<Watch>, Option<Origin>) {
         let first = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
         let looked = self.watches.range((first, std::ops::Bound::Unbounded)).take(most);
-        let mut refused = Vec::new();
-        let mut last = None;
-        let mut count = 0;
-        for (owner, watch) in looked {
-            last = Some(*owner);
-            count += 1;
-            if is_refused(watch) {
-                refused.push(*owner);
-            }
-        }
-        let refused = refused.into_iter().filter_map(|owner| self.take(owner)).collect();
-        (refused, last.filter(|_| count == most))
+        let last = looked.clone().nth(most - 1).map(|(owner, _)| *owner);
+        let refused = looked.filter(|(_, watch)| is_refused(watch));
+        let owners: Vec<Origin> = refused.map(|(owner, _)| *owner).collect();
+        (owners.into_iter().filter_map(|owner| self.take(owner)).collect(), last)
     }
 
     /// `next`: the watches have no changes before this sequence number.

@@ -367,36 +367,29 @@ pub(crate) fn lockout_advice(
 impl Denied<'_> {
     fn refusal(&self, user: Option<Account<'_>>, opcode: Opcode) -> Refusal {
         let name = user.map_or("", Account::name);
-        let (code, message) = match self {
-            Self::Unauthenticated => (
-                ErrorCode::Unauthenticated,
-                "this cluster requires authentication: use beachctl --user NAME --token-file FILE, AUTH user token in netcat, or a \
-                 client certificate of a user"
-                    .to_owned(),
-            ),
-            Self::NotAdmin => {
-                (ErrorCode::PermissionDenied, format!("{name} is not an admin, and only admins may do this"))
+        let message = match self {
+            Self::Unauthenticated => {
+                let message = "this cluster requires authentication: use beachctl --user NAME \
+                    --token-file FILE, AUTH user token in netcat, or a client certificate of a \
+                    user";
+                return Refusal::new(ErrorCode::Unauthenticated, Effect::refused(opcode), message);
             }
-            Self::NoBackups => {
-                (ErrorCode::PermissionDenied, format!("{name} may not download backups"))
-            }
-            Self::NoWriter => {
-                (ErrorCode::PermissionDenied, format!("{name} may not write any key"))
-            }
+            Self::NotAdmin => format!("{name} is not an admin, and only admins may do this"),
+            Self::NoBackups => format!("{name} may not download backups"),
+            Self::NoWriter => format!("{name} may not write any key"),
             Self::Keys { right, first, is_range } => {
                 let key = text::quote(&first[..first.len().min(KEY_SHOWN_BYTES)]);
-                let message = if *is_range {
+                if *is_range {
                     format!(
-                        "{name} may not {right} all keys in the range that begins at {key}; choose a range within a prefix that this user \
-                         may {right}"
+                        "{name} may not {right} all keys in the range that begins at {key}; choose \
+                         a range within a prefix that this user may {right}"
                     )
                 } else {
                     format!("{name} may not {right} key {key}")
-                };
-                (ErrorCode::PermissionDenied, message)
+                }
             }
         };
-        Refusal::new(code, Effect::refused(opcode), message)
+        Refusal::new(ErrorCode::PermissionDenied, Effect::refused(opcode), message)
     }
 }
 

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 const MAX_OUTCOMES: usize = 2 * MAX_PROPOSED_BATCHES;
 
 /// A proposal for which this node awaits a reply.
+#[derive(Default)]
 pub(super) struct Sent {
     pub leader: ReplicaId,
     pub number: u64,
@@ -50,19 +51,7 @@ impl Sent {
         ask_at: Nanos,
     ) -> Self {
         let bytes = writes.iter().map(|write| write.batch.len()).sum();
-        Self {
-            leader,
-            number,
-            writes,
-            bytes,
-            reply: None,
-            at,
-            ask_at,
-            after,
-            equalled: BTreeMap::new(),
-            outcomes: BTreeMap::new(),
-            has_gap: false,
-        }
+        Self { leader, number, writes, bytes, at, ask_at, after, ..Self::default() }
     }
 
     /// Whether one of the writes can have this index.

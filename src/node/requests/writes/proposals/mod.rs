@@ -103,6 +103,7 @@ impl Load {
 }
 
 /// What the leader does with a proposal.
+#[derive(Default)]
 pub(crate) struct Decision {
     to: ReplicaId,
     term: Term,
@@ -186,16 +187,9 @@ impl Proposals {
             self.take_entry_requests(cx, from, proposal);
             return None;
         }
-        let mut decision = Decision {
-            to: from,
-            term,
-            reply: undecided(proposal.run, proposal.number),
-            is_new: false,
-            proposed: proposal.batches.len(),
-            payloads: Vec::new(),
-            load: Load::default(),
-            changes_users: false,
-        };
+        let reply = undecided(proposal.run, proposal.number);
+        let proposed = proposal.batches.len();
+        let mut decision = Decision { to: from, term, reply, proposed, ..Decision::default() };
 
         if !self.runs.contains_key(&(from, proposal.run)) {
             cx.replica.raft().membership().replica(from)?;
