@@ -11,7 +11,7 @@
 //! exceeds it.
 
 use super::held_dir::OsHeldDir;
-use super::owner;
+use super::{KeptLocks, owner};
 use crate::{DirEntry, Disk, File, HeldDir, IoError, IoResult, LockGuard, OpenMode, parent_of};
 use nix::sys::statvfs::Statvfs;
 #[cfg(target_os = "linux")]
@@ -57,10 +57,11 @@ pub(super) fn statvfs(path: &Path) -> IoResult<Statvfs> {
 }
 
 /// The real file system.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct OsDisk {
     /// New files and directories get at most these permissions.
     rights: u32,
+    kept: Option<KeptLocks>,
 }
 
 impl Default for OsDisk {
@@ -73,7 +74,7 @@ impl OsDisk {
     /// The file system of this process.
     #[must_use]
     pub const fn new() -> Self {
-        Self { rights: EVERYONE }
+        Self { rights: EVERYONE, kept: None }
     }
 
     /// The same, but only the owner can access new files. If the group or other accounts can read
@@ -82,7 +83,13 @@ impl OsDisk {
     pub fn private_like(file: &Path) -> Self {
         let mode = fs::metadata(file).map_or(0, |file| file.permissions().mode());
         let readers = (mode & 0o044) >> 2;
-        Self { rights: OWNER | (readers * 0o7) }
+        Self { rights: OWNER | (readers * 0o7), kept: None }
+    }
+
+    /// The same, but `kept` gets each lock that is dropped.
+    #[must_use]
+    pub fn keeping_locks(self, kept: &KeptLocks) -> Self {
+        Self { kept: Some(kept.clone()), ..self }
     }
 }
 
@@ -239,6 +246,10 @@ impl Disk for OsDisk {
     }
 
     fn lock(&self, path: &Path) -> IoResult<Box<dyn LockGuard>> {
+        if let Some(kept) = &self.kept {
+            return kept.lock(path, || Self { kept: None, rights: self.rights }.lock(path));
+        }
+
         let file = OpenOptions::new()
             .read(true)
             .write(true)

@@ -14,13 +14,13 @@
 mod allocator;
 mod backlog;
 mod disk;
-mod guest_disk;
 mod held_dir;
 #[cfg(feature = "full")]
 mod home;
 #[cfg(target_os = "linux")]
 mod in_place;
 mod jobs;
+mod kept_locks;
 mod lane_limit;
 mod name_lookup;
 mod owner;
@@ -37,10 +37,10 @@ mod usage;
 pub use allocator::{CachingAllocator, keep_heap_small, release_large_blocks, trim_heap};
 pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
-pub use guest_disk::GuestDisk;
 #[cfg(feature = "full")]
 pub use home::{expand_home, path_parser};
 pub use jobs::OsJobs;
+pub use kept_locks::KeptLocks;
 pub use lane_limit::LaneLimit;
 pub use name_lookup::use_builtin_name_lookup;
 pub use owner::keep_owner_of;

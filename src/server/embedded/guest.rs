@@ -6,7 +6,7 @@
 use super::Addresses;
 use crate::ServerError;
 use beachdb_env::net::Waker;
-use beachdb_env::os::{GuestDisk, OsClock, OsJobs, Thread};
+use beachdb_env::os::{KeptLocks, OsClock, OsDisk, OsJobs, Thread};
 use beachdb_env::{Clock, Env};
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,7 +16,8 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub(super) struct Guest {
-    pub disk: Arc<GuestDisk>,
+    pub disk: Arc<OsDisk>,
+    locks: KeptLocks,
     /// The flag of [`Process`](crate::daemon::regions::Process).
     pub is_stopping: Arc<AtomicBool>,
     state: Mutex<State>,
@@ -54,8 +55,9 @@ impl Progress {
 impl Guest {
     /// Its new files are private, as those of `beachd` are.
     pub fn new(data_dir: &std::path::Path) -> Self {
-        let os = beachdb_env::os::OsDisk::private_like(&data_dir.join("IDENTITY"));
-        Self { disk: Arc::new(GuestDisk::new(os)), ..Self::default() }
+        let locks = KeptLocks::default();
+        let disk = OsDisk::private_like(&data_dir.join("IDENTITY")).keeping_locks(&locks);
+        Self { disk: Arc::new(disk), locks, ..Self::default() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -154,6 +156,6 @@ impl Guest {
         }
         let lanes = std::mem::take(&mut self.state().lanes);
         lanes.iter().filter_map(Weak::upgrade).for_each(|lanes| lanes.close());
-        self.disk.release_locks();
+        self.locks.release();
     }
 }
