@@ -41,7 +41,7 @@ def etcd_flags_in(text: str) -> set[str]:
 
 def help_of(programs: Path, command: list[str]) -> str:
     """The help without wrapped lines. `COLUMNS` counts only if none of the three streams is a terminal."""
-    words = [programs / command[0], *command[1:], "--help"]
+    words = [str(programs / command[0]), *command[1:], "--help"]
     return subprocess.run(words, env={"NO_COLOR": "1", "COLUMNS": "10000"}, input="", capture_output=True, check=True, text=True).stdout
 
 

@@ -301,7 +301,6 @@ fn help_lists_the_settings_that_a_reload_changes() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the page is not in a simulated disk")]
 fn manual_has_real_settings_and_defaults() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
     let page = std::fs::read_to_string(path).unwrap();

@@ -108,7 +108,7 @@ fn restore_grows_to_three_voters() {
 
     new.spawn(2);
     new.wait_ready(&[1, 2]);
-    assert!(alone(&["doctor"]).stdout.contains(&format!("planned at {third}")));
+    assert!(alone(&["doctor"]).stdout.contains(&format!("was added at {third}")));
     new.spawn(3);
     new.wait_ready(&[1, 2, 3]);
     wait_until("three voters", || {

@@ -77,7 +77,7 @@ fn majority_with_the_same_snapshot_serves() {
     // Two members are a majority, but they disagree. A restart does not repeat the import.
     let start = |at: usize| site.start(at, &format!("--wal-dir={}.log", site.members[at].name));
     let [a, b] = [0, 1].map(start);
-    wait_until("the refusal", || b.log().contains("need the same snapshot"));
+    wait_until("the refusal", || b.log().contains("need the same etcd backup"));
     assert_eq!(get(b.http, "/readyz").0, 503);
     b.kill();
 
