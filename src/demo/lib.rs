@@ -66,15 +66,15 @@ pub fn run(port: u16, may_move: bool) -> Result<(), String> {
     // 2. Start the nodes and the threads. The end of the process ends the threads.
     let mut nodes = Nodes::start(Arc::clone(&state))?;
     let mut random = OsRandom::new();
-    let token = Token::new(|| random.next_u64()).reveal().to_owned();
-    let address = format!("http://{}/#token={token}", state.address(0, Port::Http));
+    let secret = Token::new(|| random.next_u64()).reveal().to_owned();
+    let address = format!("http://{}/#secret={secret}", state.address(0, Port::Http));
     let (commands, received) = mpsc::channel();
     for (node, listener) in proxies {
         spawn(&state, move |state| proxy::serve_peers(state, node, &listener));
     }
     spawn(&state, move |state| proxy::serve_clients(state, &clients));
     let (writes, acknowledged) = mpsc::channel();
-    let web = web::Web { state: Arc::clone(&state), token, commands, writes };
+    let web = web::Web { state: Arc::clone(&state), secret, commands, writes };
     std::thread::spawn(move || proxy::accept(&browsers, move |socket| web.answer(socket)));
     let dir = nodes.dir().to_owned();
     spawn(&state, move |state| visitor::follow(state, &dir, &acknowledged));

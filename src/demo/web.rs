@@ -1,6 +1,6 @@
 //! The HTTP port of the demo: the page, its events, the lessons, the buttons, and a write.
 //!
-//! Each change needs the random token in a header. Another site cannot know it, and cannot send
+//! Each change needs the random secret in a header. Another site cannot know it, and cannot send
 //! such a header without a permission that this port never gives.
 
 use crate::nodes::Action;
@@ -49,7 +49,7 @@ impl Page {
 
 pub struct Web {
     pub state: Arc<State>,
-    pub token: String,
+    pub secret: String,
     pub commands: Sender<(Action, u64)>,
     pub writes: Sender<visitor::Write>,
 }
@@ -93,7 +93,7 @@ impl Web {
         let path = head.target.split('?').next().unwrap_or_default();
         match head.method {
             "GET" => page(path),
-            "POST" if header("x-demo-token") != self.token.as_bytes() => {
+            "POST" if header("x-demo-secret") != self.secret.as_bytes() => {
                 let why = "the buttons need the address that beachd demo has printed\n";
                 Page::text((403, "Forbidden"), why)
             }

@@ -93,8 +93,8 @@ test("demo", async (t) => {
     await until(page, async () => (await figure(page, "Lost")) === 1);
   });
 
-  await t.test("buttons need the token, and a node's own page has none", async () => {
-    const refused = await fetch(new URL("/demo/kill/1", demo.address), { method: "POST", headers: { "X-Demo-Token": "guess" } });
+  await t.test("buttons need the secret, and a node's own page has none", async () => {
+    const refused = await fetch(new URL("/demo/kill/1", demo.address), { method: "POST", headers: { "X-Demo-Secret": "guess" } });
     assert.equal(refused.status, 403);
     const own = await open(browser, `http://127.0.0.1:${demo.port + 102}/`, { viewport: { width: 360, height: 700 } });
     await shows(own.page, "#verdict", /^Healthy: 3 of 3/);

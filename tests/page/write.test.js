@@ -24,8 +24,8 @@ test("a visitor's write", async (t) => {
   const leader = Number(await leaderOf(page));
   const follower = leader === 1 ? 2 : 1;
   const row = (node) => `#write tr[data-node="${node}"]`;
-  const token = new URL(demo.address).hash.split("=")[1];
-  const post = (port, token, put) => fetch(`http://127.0.0.1:${port}/demo/put`, { method: "POST", headers: { "X-Demo-Token": token, "X-Demo-Put": JSON.stringify(put) } });
+  const secret = new URL(demo.address).hash.split("=")[1];
+  const post = (port, secret, put) => fetch(`http://127.0.0.1:${port}/demo/put`, { method: "POST", headers: { "X-Demo-Secret": secret, "X-Demo-Put": JSON.stringify(put) } });
 
   await t.test("it stays text, and waits in the memtables of the running nodes", async () => {
     // Just after a flush, the last writes of the load cannot fill the memtables.
@@ -63,9 +63,9 @@ test("a visitor's write", async (t) => {
     }
   });
 
-  await t.test("only the demo's port accepts it, with the token and within the limit", async () => {
+  await t.test("only the demo's port accepts it, with the secret and within the limit", async () => {
     const own = demo.port + 100 * leader + 2;
-    const replies = await Promise.all([post(own, token, ["no", "1"]), post(demo.port + 2, "guess", ["no", "2"]), post(demo.port + 2, token, ["no", "x".repeat(257)])]);
+    const replies = await Promise.all([post(own, secret, ["no", "1"]), post(demo.port + 2, "guess", ["no", "2"]), post(demo.port + 2, secret, ["no", "x".repeat(257)])]);
     assert.deepEqual(replies.map(({ status }) => status), [405, 403, 422]);
     assert.equal(beachctl(demo.port, "keys", "visitor/").trimEnd().split("\n").length, 1);
 

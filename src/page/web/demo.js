@@ -15,10 +15,10 @@ import { writePanel } from "./write.js";
  * @property {[string, string][]} lessons Their names and titles.
  */
 
-const NO_TOKEN = "The buttons need the token in the address that beachd demo printed.";
+const NO_SECRET = "The buttons need the secret in the address that beachd demo printed.";
 const WRITING = "The write waits for a majority.";
 
-const token = () => new URLSearchParams(location.hash.slice(1)).get("token");
+const secret = () => new URLSearchParams(location.hash.slice(1)).get("secret");
 /** Why the last button has failed. */
 let problem = "";
 /** The progress or the failure of the last write. */
@@ -30,9 +30,9 @@ let writeNotice = "";
  * @param {Record<string, string>} headers
  */
 async function post(path, headers = {}) {
-  const reply = await fetch(`demo/${path}`, { method: "POST", headers: { "X-Demo-Token": token() ?? "", ...headers } }).catch(() => null);
+  const reply = await fetch(`demo/${path}`, { method: "POST", headers: { "X-Demo-Secret": secret() ?? "", ...headers } }).catch(() => null);
   if (!reply) return "The demo did not reply.";
-  if (reply.status === 403) return NO_TOKEN;
+  if (reply.status === 403) return NO_SECRET;
   return reply.ok ? "" : reply.text();
 }
 
@@ -60,7 +60,7 @@ byId("controls").addEventListener("submit", async (event) => {
   writeNotice = await post("put", { "X-Demo-Put": ascii });
 });
 
-// A new demo has a new token.
+// A new demo has a new secret.
 addEventListener("hashchange", () => {
   problem = writeNotice = "";
 });
@@ -70,7 +70,7 @@ function nodeButtons({ node, process, is_isolated: isIsolated }) {
   const actions = [process === "killed" ? "restart" : "kill", process === "paused" ? "resume" : "pause", isIsolated ? "reconnect" : "isolate"];
   const buttons = actions.map((action) => {
     const undoes = ["restart", "resume", "reconnect"].includes(action);
-    const disabled = !token() || (action === "pause" && process === "killed");
+    const disabled = !secret() || (action === "pause" && process === "killed");
     return h(undoes ? "button.undo" : "button", { "data-demo": `${action}/${node}`, "aria-label": `${capital(action)} node ${node}`, disabled, ...explanation(capital(action)) }, capital(action));
   });
   return h("div.choice", {}, h("span", {}, `Node ${node}`), buttons);
@@ -78,15 +78,15 @@ function nodeButtons({ node, process, is_isolated: isIsolated }) {
 
 /** @param {Demo} demo @param {import("./frame.js").NodeState[]} members Those of the last frame. */
 export function drawDemo({ nodes, loads, load, acknowledged, checked, lost, write, lessons }, members) {
-  const loadButtons = loads.map((name) => h("button", { "data-demo": `load/${name}`, "aria-pressed": String(name === load), disabled: !token(), ...explanation(capital(name)) }, capital(name)));
+  const loadButtons = loads.map((name) => h("button", { "data-demo": `load/${name}`, "aria-pressed": String(name === load), disabled: !secret(), ...explanation(capital(name)) }, capital(name)));
   const links = lessons.map(([name, title]) => h("a", { href: `lessons/${name}` }, title));
-  const notice = token() ? problem : NO_TOKEN;
+  const notice = secret() ? problem : NO_SECRET;
   patch(byId("controls"), [
     panel("demo", "Demo", h("nav", { "aria-label": "Lessons" }, explained("span.quiet", "Lessons"), links),
       h("div.buttons", {}, nodes.map(nodeButtons), h("div.choice", { role: "group", "aria-label": "Load" }, explained("span", "Load"), loadButtons)),
       figures([["Writes acknowledged", count(acknowledged)], ["Read back so far", count(checked)], ["Lost", count(lost)]]),
       lost > 0 && h("p.quiet", {}, "A key under demo/ that you have deleted also counts as lost."),
       notice && h("p.quiet", { role: "alert" }, notice)),
-    writePanel(write, members, !token(), writeNotice),
+    writePanel(write, members, !secret(), writeNotice),
   ]);
 }
