@@ -1,6 +1,6 @@
 //! `proto-spec/beachdb.lua` in the real tshark, over every frame vector.
-//! `src/proto/layout/dissector_tests.rs` generates its tables. Skipped, and says so, where there is no
-//! tshark.
+//! `src/proto/layout/dissector_tests.rs` generates its tables. Skipped, and says so, where there is
+//! no tshark.
 
 #![allow(
     clippy::disallowed_methods,

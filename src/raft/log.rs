@@ -43,7 +43,8 @@ pub enum LogOutcome {
 /// A group that became durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DurableGroup {
-    /// Every [`Persist`](crate::Persist) up to this id is durable; `None` when the group completed none of them.
+    /// Every [`Persist`](crate::Persist) up to this id is durable; `None` when the group
+    /// completed none of them.
     pub through: Option<IoId>,
     /// The number of records in the group, excluding the log's own commit record.
     pub records: u64,
