@@ -83,7 +83,7 @@ fn client_guesses_nothing_that_the_last_release_does_not_report() {
     cluster.wait_ready(&[1]);
     let mut client = testkit::client(cluster.node(1).listen);
     let lease = client.grant_lease(Duration::from_secs(3600)).unwrap().id;
-    let seq = client.put_with_lease(b"app/key", b"value", lease).unwrap().last_seq;
+    let seq = client.put_with_lease(b"app/key", b"value", lease).unwrap();
 
     let found = client.get(b"app/key").unwrap().unwrap();
     assert_eq!((found.lease(), &found.value[..]), (Err(ClientError::OldNode), &b"value"[..]));
