@@ -73,6 +73,17 @@ fn offline_commands_of_root_keep_the_owner_of_the_directory() {
         }
     }
 
+    // A link gives the owner no file in a directory of root.
+    let foreign = node.scratch().join("foreign");
+    fs::remove_file(dir.join("LOCK")).unwrap();
+    std::os::unix::fs::symlink(&foreign, dir.join("LOCK")).unwrap();
+    let refused = beachd(&["rejoin", "--yes", "--data-dir", data], b"");
+    assert!(
+        refused.stderr.contains("Permission denied") && !foreign.exists(),
+        "{}",
+        refused.stderr
+    );
+
     // On a new machine, only the log's disk has an owner. The checkpoint is root's.
     let (new, logs) = (node.scratch().join("new"), node.scratch().join("logs"));
     fs::create_dir(&logs).unwrap();
