@@ -389,7 +389,7 @@ fn commands_for_one_region_say_so() {
     node.ctl(&["member", "remove", "1"]).fails(2, "several regions");
     node.ctl(&["lease", "show", "5"]).fails(1, "--region N asks another region");
     assert_eq!(node.ctl(&["compact"]).ok().lines().count(), 2);
-    let shows_snapshot = |limit| node.ctl(&["keys", "--limit", limit]).stderr.contains("(snapshot");
+    let shows_snapshot = |limit| node.ctl(&["keys", "--limit", limit]).stderr.contains("(revision");
     assert_eq!(["11", "12", "13"].map(shows_snapshot), [true, false, false]);
     // The first attempt has reached only region 1.
     node.ctl(&["user", "add", "ada"]).ok();
