@@ -104,7 +104,7 @@ impl Contender {
     }
 }
 
-/// Defines the methods that need no request, for the locks of both clients.
+/// Defines the methods that both clients' locks share. They send no request.
 macro_rules! local_methods {
     () => {
         /// The fencing number. Each later holder of the lock has a greater one. A resource must

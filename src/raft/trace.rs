@@ -1,4 +1,4 @@
-//! [`Trace`]: the events of a replica, for the simulator's checkers.
+//! [`Trace`]: the events of a replica. The simulator's checkers read them.
 
 use super::progress::{Progress, ProgressState};
 use super::{IoId, Message, Role};

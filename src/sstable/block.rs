@@ -520,7 +520,7 @@ impl Cursor {
         if self.behind.is_empty() {
             self.collect_behind()?;
         }
-        let (key, at) = self.behind.pop().expect("an entry lies before one that is not the first");
+        let (key, at) = self.behind.pop().expect("only the first entry has no predecessor");
         self.key.clear();
         self.key.extend_from_slice(&self.behind_keys[key]);
         self.head = internal_key::head(&self.key);

@@ -643,7 +643,7 @@ impl Writer {
         self.segments.iter().filter_map(|segment| segment.max_data).max().unwrap_or(0)
     }
 
-    /// The log as [`read`](crate::read) describes it, for the `report` of its open.
+    /// The log as [`read`](crate::read) describes it. `report` is the result of its open.
     #[must_use]
     pub fn contents(&self, report: RecoveryReport) -> Contents {
         let states = self.states.clone();

@@ -56,7 +56,7 @@ fn offline_commands_of_root_keep_the_owner_of_the_directory() {
     fs::remove_dir_all(&dir).unwrap();
     fs::create_dir(&dir).unwrap();
     if !is_root() || lchown(&dir, Some(NOBODY), Some(NOBODY)).is_err() {
-        return skip(Ability::OtherUser, "cannot give a directory to nobody");
+        return skip(Ability::OtherUser, "cannot change the owner of a directory");
     }
 
     let commands: [&[&str]; 4] = [

@@ -323,8 +323,9 @@ printf '%s %s\n' "$(date +%s)" "$(call auth/authenticate "$login" | grep -oP '"t
 for _ in $(seq 1100); do call auth/authenticate "$login" >> said; done
 crash 7400
 
-# A node with the new rules. A user attaches keys to two leases without an owner, one of which has a key of another user.
-# The first half is in sstables, and the second half only in the log.
+# A node with the new rules. A user attaches keys to two leases without an owner,
+# one of which has a key of another user. The first half is in sstables, and the second half only
+# in the log.
 start kept/rules 7400; ready 7400
 "$BIN/beachctl" user add root --admin > root.token
 "$BIN/beachctl" user add app --write app/ > app.token

@@ -31,7 +31,7 @@ impl Client {
     }
 }
 
-/// Defines the methods that need no request, for the leases of both clients.
+/// Defines the methods that both clients' leases share. They send no request.
 macro_rules! local_methods {
     () => {
         /// The id, for [`Client::put_with_lease`].

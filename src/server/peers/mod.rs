@@ -175,7 +175,7 @@ impl Socket {
         }
     }
 
-    /// That node, for the log.
+    /// The name of that node in log lines.
     fn dialer_name(&self) -> String {
         self.dialer().map_or_else(|| "unknown".to_owned(), |it| it.replica.to_string())
     }

@@ -39,7 +39,7 @@ table! {
         Build = Gauge "beachd_build_info" ["version"] "Always 1; the label is the version of beachd.";
         Ready = Gauge "beachd_ready" [] "Whether reads and writes are served (1) or not (0).";
         ReadOnly = Gauge "beachd_read_only" [] "Whether puts are refused for lack of disk space, or because a client has raised an alarm.";
-        ReadFault = Gauge "beachd_read_fault" [] "Whether an sstable could not be read, for a client or another node, since the last \
+        ReadFault = Gauge "beachd_read_fault" [] "Whether a read of an sstable for a client or another node has failed since the last \
             beachctl verify that found no damage.";
         DataDirLost = Gauge "beachd_data_dir_lost" [] "Whether files of the data directory were removed, renamed, unmounted, or mounted read-only while the node ran.";
         DiskFree = Gauge "beachd_disk_free_bytes" [] "Free space in the data directory, including RESERVE, as measured once a second.";
