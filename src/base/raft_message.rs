@@ -91,6 +91,26 @@ pub enum Body {
 }
 
 impl Body {
+    /// The kind of the message, as traces and tests name it.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::PreVote { .. } => "pre-vote",
+            Self::PreVoteReply { .. } => "pre-vote-reply",
+            Self::Vote { .. } => "vote",
+            Self::VoteReply { .. } => "vote-reply",
+            Self::Append(_) => "append",
+            Self::AppendReply(_) => "append-reply",
+            Self::ReadIndex { .. } => "read-index",
+            Self::ReadIndexReply { .. } => "read-index-reply",
+            Self::Snapshot(_) => "snapshot",
+            Self::SnapshotReply(_) => "snapshot-reply",
+            Self::TransferNow => "transfer-now",
+            Self::Propose(_) => "propose",
+            Self::ProposeReply(_) => "propose-reply",
+        }
+    }
+
     /// Whether only the leader of the message's term sends this kind of message.
     #[must_use]
     pub const fn is_from_leader(&self) -> bool {

@@ -49,20 +49,8 @@ fn entries(all: &[Entry]) -> String {
 /// The kind of a message.
 pub(crate) fn body_name(body: &Body) -> &'static str {
     match body {
-        Body::PreVote { .. } => "pre-vote",
-        Body::PreVoteReply { .. } => "pre-vote-reply",
-        Body::Vote { .. } => "vote",
-        Body::VoteReply { .. } => "vote-reply",
         Body::Append(append) if append.entries.is_empty() => "heartbeat",
-        Body::Append(_) => "append",
-        Body::AppendReply(_) => "append-reply",
-        Body::ReadIndex { .. } => "read-index",
-        Body::ReadIndexReply { .. } => "read-index-reply",
-        Body::Snapshot(_) => "snapshot",
-        Body::SnapshotReply(_) => "snapshot-reply",
-        Body::TransferNow => "transfer-now",
-        Body::Propose(_) => "propose",
-        Body::ProposeReply(_) => "propose-reply",
+        other => other.name(),
     }
 }
 

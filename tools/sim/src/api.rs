@@ -49,7 +49,7 @@ fn digest_trace(trace: &Trace) -> u64 {
     let list = |hash, all: &[ReplicaId]| all.iter().fold(hash, |hash, at| mix(hash, replica(at)));
     let message = |message: &Message| {
         let ends = mix(replica(&message.from), replica(&message.to));
-        mix(mix(ends, message.term.0), key_hash(kind(&message.body).as_bytes()))
+        mix(mix(ends, message.term.0), key_hash(message.body.name().as_bytes()))
     };
     match trace {
         Trace::Role { role, term, leader, reason: _ } => {
@@ -83,24 +83,6 @@ fn digest_trace(trace: &Trace) -> u64 {
         Trace::Reads { round, answered } => mix(mix(43, *round), *answered as u64),
         Trace::Installed { index, term } => mix(mix(44, index.0), term.0),
         Trace::Fatal { reason: _ } => 45,
-    }
-}
-
-const fn kind(body: &Body) -> &'static str {
-    match body {
-        Body::PreVote { .. } => "pre-vote",
-        Body::PreVoteReply { .. } => "pre-vote-reply",
-        Body::Vote { .. } => "vote",
-        Body::VoteReply { .. } => "vote-reply",
-        Body::Append(_) => "append",
-        Body::AppendReply(_) => "append-reply",
-        Body::ReadIndex { .. } => "read-index",
-        Body::ReadIndexReply { .. } => "read-index-reply",
-        Body::Snapshot(_) => "snapshot",
-        Body::SnapshotReply(_) => "snapshot-reply",
-        Body::TransferNow => "transfer-now",
-        Body::Propose(_) => "propose",
-        Body::ProposeReply(_) => "propose-reply",
     }
 }
 
