@@ -12,7 +12,7 @@ use clap::CommandFactory;
 use clap::parser::ValueSource;
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
             return code(Err(e));
         }
         server::keep_modes_of(dir);
-        keep_owner_of(&[dir]);
+        keep_owner_of(std::slice::from_ref(dir));
     }
     match command {
         Command::Rejoin(args) => {
@@ -132,8 +132,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
                 if let Err(why) = given.check_new_directory(&disk, &config) {
                     return refuse(&[why]);
                 }
-                let dirs = server::restore::owned_directories(&config);
-                keep_owner_of(&Vec::from_iter(dirs.iter().map(AsRef::as_ref)));
+                keep_owner_of(&server::restore::owned_directories(&config));
                 code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
             Err(e) => wrong(&e, line),
@@ -154,7 +153,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
 }
 
 /// A repair is more urgent than the owner of its files, so a failure is only a warning.
-fn keep_owner_of(dirs: &[&Path]) {
+fn keep_owner_of(dirs: &[PathBuf]) {
     if let Err(e) = os::keep_owner_of(dirs) {
         warn(&[format!(
             "new files will belong to root ({e}); run chown -R before the service starts"

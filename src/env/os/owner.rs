@@ -5,7 +5,7 @@
 //! the right to read everything, which it needs for a private backup.
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::{fs, io};
 
@@ -15,7 +15,7 @@ static OWNER: OnceLock<u32> = OnceLock::new();
 /// If this process runs as root, it writes files as the owner of the first of `dirs` that exists.
 /// This holds for the calling thread, and for those that it starts later. The first of `dirs` is
 /// the data directory.
-pub fn keep_owner_of(dirs: &[&Path]) -> io::Result<()> {
+pub fn keep_owner_of(dirs: &[PathBuf]) -> io::Result<()> {
     let mut existing = dirs.iter().filter_map(|dir| fs::metadata(dir).ok());
     let Some(owned) = existing.find(fs::Metadata::is_dir) else { return Ok(()) };
     if owned.uid() == 0 || !nix::unistd::geteuid().is_root() {
@@ -23,10 +23,10 @@ pub fn keep_owner_of(dirs: &[&Path]) -> io::Result<()> {
     }
 
     // The owner cannot create the data directory in a directory of root.
-    if fs::metadata(crate::parent_of(dirs[0])).is_ok_and(|parent| parent.uid() == 0)
-        && fs::DirBuilder::new().mode(0o700).create(dirs[0]).is_ok()
+    if fs::metadata(crate::parent_of(&dirs[0])).is_ok_and(|parent| parent.uid() == 0)
+        && fs::DirBuilder::new().mode(0o700).create(&dirs[0]).is_ok()
     {
-        lchown(dirs[0], Some(owned.uid()), Some(owned.gid()))?;
+        lchown(&dirs[0], Some(owned.uid()), Some(owned.gid()))?;
     }
 
     write_as(owned.uid(), owned.gid())?;
