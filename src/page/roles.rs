@@ -10,7 +10,7 @@ const MAX_CHANGES: usize = 32;
 
 /// The role of a node, its term, and the leader that it knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Standing(Role, Term, Option<NodeId>);
+pub struct Standing(pub Role, pub Term, pub Option<NodeId>);
 
 impl Standing {
     /// The present one. It is cheap.

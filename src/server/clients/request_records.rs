@@ -61,6 +61,8 @@ pub struct RequestRecord {
     pub reply_bytes: usize,
     /// The client may ask later what it waited for.
     pub explain: bool,
+    /// Whether an election can delay it. A node answers the other requests by itself.
+    needs_leader: bool,
     /// Its bytes, and the time that it spent in each stage until now.
     pub path: Breakdown,
 }
@@ -73,7 +75,27 @@ impl RequestRecord {
             Reply::Done(Response::Written { index, .. }) => (None, Some(*index)),
             _ => (None, None),
         };
-        Self { request_id, opcode, error, index, reply_bytes: 0, explain: false, path }
+        let is_local = matches!(reply, Reply::Done(Response::Stale { .. }))
+            || matches!(
+                opcode,
+                Opcode::Hello
+                    | Opcode::Ping
+                    | Opcode::Status
+                    | Opcode::Stats
+                    | Opcode::Trace
+                    | Opcode::Monitor
+            );
+        let needs_leader = !is_local;
+        Self {
+            request_id,
+            opcode,
+            error,
+            index,
+            reply_bytes: 0,
+            explain: false,
+            needs_leader,
+            path,
+        }
     }
 
     /// One sentence about what took most of the time.
@@ -85,7 +107,9 @@ impl RequestRecord {
             matches!(stage, Stage::Append | Stage::Sync | Stage::ReadJob | Stage::Flush);
         let (total, end) = (self.path.total(), self.path.known_to());
         match roles.election(Nanos(end.0 - total), end, self.error.is_none()) {
-            Some(election) if !has_own_cause => format!("{}: waited for {election}", time(total)),
+            Some(election) if self.needs_leader && !has_own_cause => {
+                format!("{}: waited for {election}", time(total))
+            }
             _ => self.path.sentence(self.opcode.is_write()),
         }
     }
@@ -414,7 +438,10 @@ fn push(ring: &mut VecDeque<Explained>, most: usize, entry: Explained) {
 mod tests {
     use super::*;
     use beachdb_base::SequenceNumber;
+    use beachdb_base::Term;
+    use beachdb_page::roles::Standing;
     use beachdb_proto::monitor::Outcome;
+    use beachdb_raft::Role;
 
     fn caller() -> Caller {
         Caller { address: "10.0.0.9:5000".parse().unwrap(), user: Some("app".into()) }
@@ -492,6 +519,30 @@ mod tests {
         let expected = [(5_000_000, 0), (2_004_999, 5_000), (3_000_000, 0)];
         assert_eq!(each, expected.map(|(ns, more)| (Some(ns), Some(more))));
         assert_eq!(document["seen"], 5_003);
+    }
+
+    #[test]
+    fn election_is_blamed_only_for_requests_that_need_a_leader() {
+        let mut roles = Roles::default();
+        for (at, term, leader) in [(0, 1, Some(2)), (10, 2, None), (20, 2, Some(3))] {
+            let standing = Standing(Role::Follower, Term(term), leader.map(NodeId));
+            roles.note(Nanos(at), 1, standing);
+        }
+        let mut path = Breakdown::begun(Nanos(5), 60);
+        path.until(Stage::Parse, Nanos(25));
+        let blames_election = |opcode, response: Response| {
+            let record = RequestRecord::new(1, opcode, &response.into(), path);
+            record.waited_for(&roles).contains("the election of node 3")
+        };
+
+        let missing = Response::NotFound { applied: SequenceNumber(1) };
+        let stale = Response::Stale {
+            staleness: beachdb_proto::Staleness { applied_index: LogIndex(1), age_ms: None },
+            answer: missing.clone().into(),
+        };
+        assert!(blames_election(Opcode::Get, missing));
+        assert!(!blames_election(Opcode::Get, stale));
+        assert!(!blames_election(Opcode::Ping, Response::Pong));
     }
 
     #[test]
