@@ -1,11 +1,9 @@
 //! [`Blocking`]: the driver that waits on the calling thread. Its futures are therefore complete
 //! after their first poll.
 
-mod progress;
 pub(crate) mod socket;
 mod wire;
 
-pub(crate) use progress::Progress;
 pub(crate) use wire::BlockingWire;
 
 use crate::core::attempt::WireError;

@@ -42,6 +42,7 @@ pub(crate) mod lineage;
 pub(crate) mod lock;
 pub(crate) mod mirror;
 pub(crate) mod place;
+pub(crate) mod progress;
 mod queue;
 pub(crate) mod route;
 pub(crate) mod run;

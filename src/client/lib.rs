@@ -185,13 +185,14 @@ pub use {
 use crate::core::Caller;
 use crate::core::attempt::Subject;
 use crate::core::keys::Write;
+use crate::core::progress::Progress;
 use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_env::os::OsDisk;
 use beachdb_proto::{
     KeyList, MonitorRequest, Opcode, Request, Response, ScanRequest, TraceRequest,
 };
-use blocking::{Blocking, Progress};
+use blocking::Blocking;
 use std::borrow::Cow;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -507,19 +508,19 @@ impl Client {
     ) -> Vec<Result<Written, ClientError>> {
         let mut outcomes = std::collections::BTreeMap::new();
         let mut batches = batches.into_iter();
-        let mut progress = Progress::new(self);
+        let mut progress = Progress::new(&self.core);
         let mut pipeline = self.pipeline(window);
-        while let Some(batch) = progress.next_of(pipeline.client(), &mut batches) {
+        while let Some(batch) = progress.next_of(&pipeline.client().core, &mut batches) {
             while pipeline.is_full()
                 && let Some((ticket, outcome)) = pipeline.wait()
             {
-                progress.record(pipeline.client(), &outcome);
+                progress.record(&pipeline.client().core, &outcome);
                 outcomes.insert(ticket, outcome);
             }
-            let allowed = progress.check(pipeline.client());
+            let allowed = progress.check(&pipeline.client().core);
             if let Err(error) = allowed.and_then(|()| pipeline.submit(batch)) {
                 let outcome = Err(error);
-                progress.record(pipeline.client(), &outcome);
+                progress.record(&pipeline.client().core, &outcome);
                 outcomes.insert(pipeline.take_ticket(), outcome);
             }
         }

@@ -33,9 +33,10 @@
 //! A session does not survive this process. To continue after a crash, a client would have to store
 //! the session's numbers on its own disk before each write.
 
-use crate::blocking::{Progress, block_on};
+use crate::blocking::block_on;
 use crate::core::attempt::BACKOFF;
 use crate::core::keys::{Outcome, Write, check_batch};
+use crate::core::progress::Progress;
 use crate::core::session::{Open, Verdict};
 use crate::{Client, ClientError, Ticket, Written};
 use beachdb_base::Nanos;
@@ -175,7 +176,8 @@ impl Session<'_> {
         if let Err(error) = self.client.core.accept_handle(&self.state.home) {
             return batches.into_iter().map(|_| Err(error.clone())).collect();
         }
-        let mut bulk = BulkWrite { progress: Progress::new(self.client), ..BulkWrite::default() };
+        let mut bulk =
+            BulkWrite { progress: Progress::new(&self.client.core), ..BulkWrite::default() };
         let mut source = batches.into_iter().enumerate().fuse();
         let mut backoff = BACKOFF;
         loop {
@@ -242,9 +244,11 @@ impl<'b> BulkWrite<'b> {
                 let item = match queue.pop_front() {
                     Some((item, _)) => item,
                     None if state.is_full() => break,
-                    None => match self.progress.next_of(pipeline.client(), source) {
+                    None => match self.progress.next_of(&pipeline.client().core, source) {
                         Some((at, batch)) => {
-                            match check_batch(batch).and(self.progress.check(pipeline.client())) {
+                            match check_batch(batch)
+                                .and(self.progress.check(&pipeline.client().core))
+                            {
                                 Ok(()) => {
                                     let open = Open::new(state.begin(), &pipeline.client().core);
                                     Item { at, batch, open }
@@ -286,7 +290,7 @@ impl<'b> BulkWrite<'b> {
         mut item: Item<'b>,
         outcome: Result<Written, ClientError>,
     ) {
-        self.progress.record(client, &outcome);
+        self.progress.record(&client.core, &outcome);
         match item.open.judge(outcome) {
             Verdict::Done(outcome) => {
                 state.end(item.open.sequence);

@@ -7,6 +7,7 @@ use super::session::Sessions;
 use crate::core::Caller;
 use crate::core::deadline::after;
 use crate::core::keys::{Outcome, Write};
+use crate::core::progress::Progress;
 use crate::core::route::Route;
 use crate::{
     ClientError, ClientOptions, Effect, Expect, Found, SequenceNumber, WriteBatch, Written, locked,
@@ -14,6 +15,7 @@ use crate::{
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_proto::{KeyList, MultiGetReply, Request, Staleness};
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -200,6 +202,36 @@ impl Client {
     /// most once.
     pub async fn write(&self, batch: WriteBatch) -> Result<Written, ClientError> {
         self.send(Write::batch(Cow::Owned(batch))?).await
+    }
+
+    /// Writes many batches with up to `window` in flight, and returns an outcome for each, in
+    /// order. They may be applied in another order. An outage ends the call as it ends
+    /// [`crate::Client::write_many`]. If the future is dropped, the batches in flight may still be
+    /// applied, at most once.
+    pub async fn write_many(
+        &self,
+        batches: impl IntoIterator<Item = WriteBatch>,
+        window: usize,
+    ) -> Vec<Result<Written, ClientError>> {
+        let (caller, mut batches) = (self.caller(), batches.into_iter().fuse());
+        let mut progress = Progress::new(&caller);
+        let (mut in_flight, mut outcomes) = (VecDeque::new(), Vec::new());
+        loop {
+            while in_flight.len() < window.max(1)
+                && let Some(batch) = progress.next_of(&caller, &mut batches)
+            {
+                let write = progress.check(&caller).and_then(|()| Write::batch(Cow::Owned(batch)));
+                in_flight.push_back(write.map(|write| self.send(write)));
+            }
+
+            let outcome = match in_flight.pop_front() {
+                Some(Ok(call)) => call.await,
+                Some(Err(error)) => Err(error),
+                None => return outcomes,
+            };
+            progress.record(&caller, &outcome);
+            outcomes.push(outcome);
+        }
     }
 }
 

@@ -44,7 +44,7 @@ type Fetched<S> = (Box<Reader<S>>, Poll<Next<<S as Source>::Item>>);
 
 #[derive(Debug)]
 pub(super) struct Reader<S> {
-    source: S,
+    pub source: S,
     caller: Caller<Tasks>,
 }
 

@@ -26,6 +26,8 @@ pub struct Scan {
     steps: Steps<Pager>,
     snapshot: SequenceNumber,
     staleness: Option<Staleness>,
+    /// Where the scan continues, while a fetch has its pager or after the fetch has ended it.
+    resume: Option<Vec<u8>>,
 }
 
 /// A stream of changes, each once and in order, whatever happens to nodes and connections.
@@ -61,7 +63,8 @@ impl Client {
             if !planted!(ScanFollowsRedirect) {
                 caller.driver = caller.driver.alone();
             }
-            Ok(Scan { snapshot: pager.snapshot(), staleness, steps: Steps::new(pager, caller) })
+            let snapshot = pager.snapshot();
+            Ok(Scan { snapshot, staleness, resume: None, steps: Steps::new(pager, caller) })
         })
         .await
     }
@@ -126,7 +129,16 @@ impl Client {
 impl Scan {
     /// The next entry. If the future is dropped, the next call returns that entry.
     pub async fn next(&mut self) -> Option<Result<ScanEntry, ClientError>> {
-        poll_fn(|context| self.steps.poll_next(context)).await
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Where another scan continues this one; see [`crate::Scan::resume_key`].
+    #[must_use]
+    pub fn resume_key(&self) -> Option<&[u8]> {
+        match &self.steps {
+            Steps::Idle(reader) => reader.source.resume_key(),
+            Steps::Fetching(_) | Steps::Over => self.resume.as_deref(),
+        }
     }
 
     /// The sequence number of the moment that the scan shows.
@@ -143,7 +155,8 @@ impl Scan {
 }
 
 impl Watch {
-    /// Waits for the next change. If the future is dropped, the next call returns that change.
+    /// Waits for the next change. If the future is dropped, the next call returns that change, so
+    /// `tokio::time::timeout` can limit the wait.
     pub async fn next(&mut self) -> Option<Result<Change, ClientError>> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
@@ -187,7 +200,17 @@ impl Stream for Scan {
     type Item = Result<ScanEntry, ClientError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.steps.poll_next(context)
+        if let Some(pager) = self.steps.source().filter(|pager| pager.needs_page()) {
+            self.resume = pager.resume_key().map(<[u8]>::to_vec);
+        }
+
+        let was_over = matches!(self.steps, Steps::Over);
+        let next = self.steps.poll_next(context);
+        // Unlike an error, an empty last page leaves nothing to continue.
+        if !was_over && matches!(next, Poll::Ready(None)) {
+            self.resume = None;
+        }
+        next
     }
 }
 

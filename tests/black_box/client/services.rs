@@ -312,6 +312,44 @@ fn closure_is_not_repeated_after_an_unknown_outcome() {
 }
 
 #[tokio::test]
+async fn async_client_writes_many_batches_and_resumes_a_scan() {
+    let mut node = Beachd::start();
+    let client = aio::Client::with_options(options([&node.listen])).unwrap();
+    let batches = [puts(&["a"]), WriteBatch::new(), puts(&["b", "c"]), puts(&["d"])];
+    let outcomes = client.write_many(batches, 2).await;
+    assert_eq!(Vec::from_iter(outcomes.iter().map(Result::is_ok)), [true, false, true, true]);
+
+    for (limit, resume) in [(2, Some(&b"c"[..])), (9, None)] {
+        let options = ScanOptions { limit: Some(limit), ..ScanOptions::prefix("") };
+        let (mut blocking, mut scan) =
+            (connect(&node), client.scan(options.clone()).await.unwrap());
+        let mut twin = blocking.scan(options);
+        while let Some(entry) = scan.next().await {
+            assert_eq!(Some(entry), twin.next());
+            assert_eq!(scan.resume_key(), twin.resume_key());
+        }
+        assert_eq!(scan.resume_key().map(|key| &key[..1]), resume);
+    }
+
+    // A scan that fails between two pages keeps its place.
+    client.write(large_batch(1)).await.unwrap();
+    let mut scan = client.with_timeout(Duration::from_secs(2)).scan_prefix("app/").await.unwrap();
+    node.stop();
+    let mut last = Bytes::new();
+    while let Ok(entry) = scan.next().await.unwrap() {
+        last = entry.key;
+    }
+    assert!(scan.next().await.is_none());
+    assert!(scan.resume_key().is_some_and(|key| key > &last[..]));
+
+    // Without the rule about outages, this call would take 1,000 timeouts.
+    let hasty = client.with_timeout(Duration::from_millis(100));
+    let outcomes = hasty.write_many(vec![puts(&["e"]); 1_000], 1).await;
+    let last = outcomes[999].as_ref().unwrap_err().to_string();
+    assert!(last.contains("within twice the timeout"), "{last}");
+}
+
+#[tokio::test]
 async fn async_client_has_the_calls_of_the_blocking_one() {
     let node = Beachd::start();
     let client = aio::Client::with_options(options([&node.listen])).unwrap();
