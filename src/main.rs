@@ -12,7 +12,7 @@ use clap::CommandFactory;
 use clap::parser::ValueSource;
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
             return code(Err(e));
         }
         server::keep_modes_of(dir);
-        keep_owner_of(std::slice::from_ref(dir));
+        keep_owner_of(dir, None);
     }
     match command {
         Command::Rejoin(args) => {
@@ -132,7 +132,7 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
                 if let Err(why) = given.check_new_directory(&disk, &config) {
                     return refuse(&[why]);
                 }
-                keep_owner_of(&server::restore::owned_directories(&config));
+                keep_owner_of(&config.data_dir(), server::restore::raft_dir(&config).as_deref());
                 code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
             Err(e) => wrong(&e, line),
@@ -153,8 +153,10 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
 }
 
 /// A repair is more urgent than the owner of its files, so a failure is only a warning.
-fn keep_owner_of(dirs: &[PathBuf]) {
-    if let Err(e) = os::keep_owner_of(dirs) {
+fn keep_owner_of(dir: &Path, raft_dir: Option<&Path>) {
+    // A region's directory cannot decide, because the node's account can replace it with a link.
+    let data_dir = server::further_region(dir).map_or_else(|| dir.to_owned(), |(root, _)| root);
+    if let Err(e) = os::keep_owner_of(&data_dir, raft_dir) {
         warn(&[format!(
             "new files will belong to root ({e}); run chown -R before the service starts"
         )]);

@@ -49,6 +49,7 @@ pub use embedded::{EmbeddedError, Server, ServerConfig};
 pub use {
     clients::connection,
     commands::cli::{Cli, Command, DemoArgs},
+    commands::next_steps::further_region,
     commands::pod::PodNode,
     commands::{export, health, recover, rejoin, restore},
     config::etcd_flags,

@@ -85,16 +85,35 @@ fn offline_commands_of_root_keep_the_owner_of_the_directory() {
     );
 
     // On a new machine, only the log's disk has an owner. The checkpoint is root's.
-    let (new, logs) = (node.scratch().join("new"), node.scratch().join("logs"));
+    let (new, logs) = (node.scratch().join("srv/new"), node.scratch().join("logs"));
     fs::create_dir(&logs).unwrap();
     lchown(&logs, Some(NOBODY), Some(NOBODY)).unwrap();
-    let [to, raft_dir, from] = [&new, &logs, &checkpoint].map(|path| path.to_str().unwrap());
-    let places = ["--from", from, "--data-dir", to, "--raft-dir", raft_dir];
-    beachd(&[&["restore", "--no-start", "--cluster-id", "new"], &places[..]].concat(), b"").ok();
+    let restore = |to: &Path, flags: &[&str]| {
+        let places = ["--from", checkpoint.to_str().unwrap(), "--data-dir", to.to_str().unwrap()];
+        let command = ["restore", "--no-start", "--cluster-id", "new"];
+        beachd(&[&command[..], &places, flags].concat(), b"").ok();
+    };
+    restore(&new, &["--raft-dir", logs.to_str().unwrap()]);
     let created = [all_below(&new), all_below(&logs)].concat();
     assert!(created.iter().any(|path| path.extension().is_some_and(|it| it == "sst")));
     for path in created {
         assert_eq!(fs::metadata(&path).unwrap().uid(), NOBODY, "{path:?}");
     }
     assert!(all_below(&checkpoint).iter().all(|path| fs::metadata(path).unwrap().uid() == 0));
+
+    // Only the parent exists.
+    let child = dir.join("child");
+    restore(&child, &[]);
+    assert!(all_below(&child).iter().all(|path| fs::metadata(path).unwrap().uid() == NOBODY));
+
+    // A region that is a link to a directory of root does not bring root's rights back.
+    let of_root = node.scratch().join("of-root");
+    restore(&of_root, &[]);
+    fs::create_dir(dir.join("regions")).unwrap();
+    std::os::unix::fs::symlink(&of_root, dir.join("regions/2")).unwrap();
+    let before = all_below(&of_root);
+    let region = dir.join("regions/2");
+    let refused = beachd(&["rejoin", "--yes", "--data-dir", region.to_str().unwrap()], b"");
+    assert!(refused.stderr.contains("Permission denied"), "{}", refused.stderr);
+    assert_eq!(all_below(&of_root), before);
 }

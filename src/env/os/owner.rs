@@ -5,28 +5,32 @@
 //! the right to read everything, which it needs for a private backup.
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::OnceLock;
 use std::{fs, io};
 
 /// The user who gets the new files.
 static OWNER: OnceLock<u32> = OnceLock::new();
 
-/// If this process runs as root, it writes files as the owner of the first of `dirs` that exists.
-/// This holds for the calling thread, and for those that it starts later. The first of `dirs` is
-/// the data directory.
-pub fn keep_owner_of(dirs: &[PathBuf]) -> io::Result<()> {
-    let mut existing = dirs.iter().filter_map(|dir| fs::metadata(dir).ok());
-    let Some(owned) = existing.find(fs::Metadata::is_dir) else { return Ok(()) };
+/// If this process runs as root, it writes files as the owner of `data_dir`. If that is missing,
+/// the owner of `raft_dir` counts, and else that of the nearest parent. This holds for the calling
+/// thread, and for those that it starts later.
+pub fn keep_owner_of(data_dir: &Path, raft_dir: Option<&Path>) -> io::Result<()> {
+    let data_dir = &std::path::absolute(data_dir)?;
+    let existing = |dir: &Path| fs::metadata(dir).ok().filter(fs::Metadata::is_dir);
+    let above = data_dir.ancestors().skip(1).find_map(existing);
+    let owned = existing(data_dir).or_else(|| existing(raft_dir?));
+    let Some(owned) = owned.as_ref().or(above.as_ref()) else { return Ok(()) };
     if owned.uid() == 0 || !nix::unistd::geteuid().is_root() {
         return Ok(());
     }
 
     // The owner cannot create the data directory in a directory of root.
-    if fs::metadata(crate::parent_of(&dirs[0])).is_ok_and(|parent| parent.uid() == 0)
-        && fs::DirBuilder::new().mode(0o700).create(&dirs[0]).is_ok()
+    if above.as_ref().is_some_and(|above| above.uid() == 0)
+        && fs::create_dir_all(crate::parent_of(data_dir)).is_ok()
+        && fs::DirBuilder::new().mode(0o700).create(data_dir).is_ok()
     {
-        lchown(&dirs[0], Some(owned.uid()), Some(owned.gid()))?;
+        lchown(data_dir, Some(owned.uid()), Some(owned.gid()))?;
     }
 
     write_as(owned.uid(), owned.gid())?;
@@ -41,7 +45,7 @@ pub(super) fn is_of_another_user(file: &Path) -> bool {
 
 #[cfg(target_os = "linux")]
 fn write_as(user: u32, group: u32) -> io::Result<()> {
-    use nix::unistd::{setfsgid, setfsuid};
+    use nix::unistd::{setfsgid, setfsuid, setgroups};
     const READ_ALL: u32 = 1 << 2; // CAP_DAC_READ_SEARCH
     const CHANGE_IDS: u32 = 1 << 6 | 1 << 7; // CAP_SETGID and CAP_SETUID
 
@@ -58,6 +62,7 @@ fn write_as(user: u32, group: u32) -> io::Result<()> {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
 
+    setgroups(&[])?;
     // The kernel now removes all capabilities that concern files.
     setfsgid(group.into());
     setfsuid(user.into());

@@ -9,7 +9,8 @@ use beachdb_node::{Home, Identity, region_dir};
 use std::path::{Path, PathBuf};
 
 /// `DATA` and `N`, if `dir` is `DATA/regions/N`.
-pub(super) fn further_region(dir: &Path) -> Option<(PathBuf, RegionId)> {
+#[must_use]
+pub fn further_region(dir: &Path) -> Option<(PathBuf, RegionId)> {
     let parse = |dir: &Path| {
         let region = RegionId(dir.file_name()?.to_str()?.parse().ok()?);
         let root = dir.parent()?.parent()?;

@@ -248,13 +248,10 @@ impl Restore {
     }
 }
 
-/// The directories that belong to the node's account. On a new machine, only the last may exist.
+/// The log's own directory, if it has one.
 #[must_use]
-pub fn owned_directories(config: &Config) -> Vec<PathBuf> {
-    let mut dirs = vec![config.data_dir()];
-    dirs.extend(super::next_steps::further_region(&config.data_dir()).map(|(root, _)| root));
-    dirs.extend(config.settings.find(&RAFT_DIR));
-    dirs
+pub fn raft_dir(config: &Config) -> Option<PathBuf> {
+    config.settings.find(&RAFT_DIR)
 }
 
 impl RestoreArgs {
