@@ -80,6 +80,10 @@ impl RequestRecord {
                 opcode,
                 Opcode::Hello
                     | Opcode::Ping
+                    | Opcode::Auth
+                    | Opcode::Members
+                    | Opcode::Users
+                    | Opcode::Regions
                     | Opcode::Status
                     | Opcode::Stats
                     | Opcode::Trace
