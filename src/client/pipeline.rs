@@ -42,7 +42,7 @@ use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Bytes in flight above which the pipeline is full.
-const WINDOW_BYTES: usize = 8 << 20;
+pub(crate) const WINDOW_BYTES: usize = 8 << 20;
 /// The buffer is sent automatically when it has this many bytes.
 const FLUSH_BYTES: usize = 64 << 10;
 

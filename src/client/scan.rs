@@ -114,6 +114,7 @@ impl<'c> Scan<'c> {
 
     /// Where the next page would begin; `None` when the range is exhausted. After the limit is
     /// reached, another scan can continue here. A reverse scan continues with the keys before it.
+    /// Before the first call of `next`, the result has no meaning.
     #[must_use]
     pub fn resume_key(&self) -> Option<&[u8]> {
         self.pager.resume_key()

@@ -9,10 +9,11 @@ use crate::core::deadline::after;
 use crate::core::keys::{Outcome, Write};
 use crate::core::progress::Progress;
 use crate::core::route::Route;
+use crate::pipeline::WINDOW_BYTES;
 use crate::{
     ClientError, ClientOptions, Effect, Expect, Found, SequenceNumber, WriteBatch, Written, locked,
 };
-use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
+use beachdb_base::limits::{MAX_CONNECTION_IN_FLIGHT, MAX_SESSION_WINDOW};
 use beachdb_proto::{KeyList, MultiGetReply, Request, Staleness};
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -205,9 +206,9 @@ impl Client {
     }
 
     /// Writes many batches with up to `window` in flight, and returns an outcome for each, in
-    /// order. They may be applied in another order. An outage ends the call as it ends
-    /// [`crate::Client::write_many`]. If the future is dropped, the batches in flight may still be
-    /// applied, at most once.
+    /// order. They may be applied in another order. The limits on the window and on an outage are
+    /// those of [`crate::Client::write_many`] with a session. If the future is dropped, the batches
+    /// in flight may still be applied, at most once.
     pub async fn write_many(
         &self,
         batches: impl IntoIterator<Item = WriteBatch>,
@@ -215,20 +216,25 @@ impl Client {
     ) -> Vec<Result<Written, ClientError>> {
         let (caller, mut batches) = (self.caller(), batches.into_iter().fuse());
         let mut progress = Progress::new(&caller);
-        let (mut in_flight, mut outcomes) = (VecDeque::new(), Vec::new());
+        let (mut in_flight, mut bytes, mut outcomes) = (VecDeque::new(), 0, Vec::new());
         loop {
-            while in_flight.len() < window.max(1)
+            // A further batch would use up its timeout in a queue.
+            while in_flight.len() < window.clamp(1, MAX_SESSION_WINDOW.into())
+                && bytes < WINDOW_BYTES
                 && let Some(batch) = progress.next_of(&caller, &mut batches)
             {
+                let size = batch.as_bytes().len();
                 let write = progress.check(&caller).and_then(|()| Write::batch(Cow::Owned(batch)));
-                in_flight.push_back(write.map(|write| self.send(write)));
+                in_flight.push_back((size, write.map(|write| self.send(write))));
+                bytes += size;
             }
 
-            let outcome = match in_flight.pop_front() {
-                Some(Ok(call)) => call.await,
-                Some(Err(error)) => Err(error),
-                None => return outcomes,
+            let Some((size, call)) = in_flight.pop_front() else { return outcomes };
+            let outcome = match call {
+                Ok(call) => call.await,
+                Err(error) => Err(error),
             };
+            bytes -= size;
             progress.record(&caller, &outcome);
             outcomes.push(outcome);
         }

@@ -319,6 +319,20 @@ async fn async_client_writes_many_batches_and_resumes_a_scan() {
     let outcomes = client.write_many(batches, 2).await;
     assert_eq!(Vec::from_iter(outcomes.iter().map(Result::is_ok)), [true, false, true, true]);
 
+    // The first poll takes only as many batches as the window and its bytes allow.
+    for (value, most) in [(1, 256), (1 << 19, 16)] {
+        let mut batch = WriteBatch::new();
+        batch.put(b"d", &vec![0; value]).unwrap();
+        let mut taken = 0;
+        let batches = std::iter::repeat_n(batch, 1_000).inspect(|_| taken += 1);
+        tokio::select! {
+            biased;
+            _ = client.write_many(batches, usize::MAX) => panic!("no reply can have arrived"),
+            () = async {} => {}
+        }
+        assert_eq!(taken, most);
+    }
+
     for (limit, resume) in [(2, Some(&b"c"[..])), (9, None)] {
         let options = ScanOptions { limit: Some(limit), ..ScanOptions::prefix("") };
         let (mut blocking, mut scan) =
