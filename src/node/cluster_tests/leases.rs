@@ -290,18 +290,19 @@ impl Cluster {
         id
     }
 
-    /// The keys that a node looks up to refuse one more key of a full lease.
-    fn lookups_of_refusal(&mut self, node: u64, id: LeaseId) -> u64 {
-        // Only lookups in tables are counted.
+    /// The blocks that a node reads to refuse one more key of a full lease. Lookups and scans both
+    /// count, and each long key fills a block.
+    fn reads_of_refusal(&mut self, node: u64, id: LeaseId) -> u64 {
+        // Only sstables have blocks.
         self.driver(node).node.machine_mut().freeze();
         self.settle();
-        let lookups = |cluster: &Self| {
-            let lookups = cluster.node(node).engine().stats().lookups;
-            lookups.found + lookups.missing
+        let reads = |cluster: &Self| {
+            let cache = cluster.node(node).engine().stats().cache;
+            cache.hits + cache.misses
         };
-        let before = lookups(self);
+        let before = reads(self);
         assert_eq!(self.attach(node, id, 9_000..9_001), Err(ErrorCode::LeaseLimit));
-        lookups(self) - before
+        reads(self) - before
     }
 }
 
@@ -310,9 +311,9 @@ impl Cluster {
 fn full_lease_is_searched_at_most_once() {
     let (mut cluster, node) = Cluster::with_leader(1, |_| {});
     let id = cluster.full_lease(node);
-    assert!(cluster.lookups_of_refusal(node, id) < 10, "there was no plain write");
+    assert!(cluster.reads_of_refusal(node, id) < 10, "there was no plain write");
     cluster.put(node, "other", "1");
-    assert!(cluster.lookups_of_refusal(node, id) >= FULL as u64);
+    assert!(cluster.reads_of_refusal(node, id) >= FULL as u64);
     let mut empty_range = WriteBatch::new();
     empty_range.delete_range(b"k00", b"k000").unwrap();
     for n in 0..3 {
@@ -320,7 +321,7 @@ fn full_lease_is_searched_at_most_once() {
         cluster.send_batch(node, &empty_range);
         cluster.put(node, &long_key(n), "without a lease");
         cluster.attach(node, id, FULL + n..FULL + n + 1).unwrap();
-        assert!(cluster.lookups_of_refusal(node, id) < 10);
+        assert!(cluster.reads_of_refusal(node, id) < 10);
     }
 }
 
