@@ -152,6 +152,9 @@ def archiver_faults(cluster: Cluster) -> None:
         check(exported_keys(machine, ARCHIVE) == cluster.keys, "the archive has other keys than the cluster")
 
     with archive_service(cluster):
+        # The base may already have the first write. A restarted archiver continues only a piece, and would take a second base.
+        wait_until_archived(cluster)
+
         # The members keep their log for a killed archiver, even across a compaction.
         machine.kill(UNIT)
         machine.wait_for_end(UNIT)
