@@ -154,9 +154,8 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
 
 /// A repair is more urgent than the owner of its files, so a failure is only a warning.
 fn keep_owner_of(dir: &Path, raft_dir: Option<&Path>) {
-    // A region's directory cannot decide, because the node's account can replace it with a link.
-    let data_dir = server::further_region(dir).map_or_else(|| dir.to_owned(), |(root, _)| root);
-    if let Err(e) = os::keep_owner_of(&data_dir, raft_dir) {
+    let node_dir = server::further_region(dir).map(|(node_dir, _)| node_dir);
+    if let Err(e) = os::keep_owner_of(dir, node_dir.as_deref(), raft_dir) {
         warn(&[format!(
             "new files will belong to root ({e}); run chown -R before the service starts"
         )]);

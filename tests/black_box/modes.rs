@@ -94,17 +94,17 @@ fn offline_commands_of_root_keep_the_owner_of_the_directory() {
         beachd(&[&command[..], &places, flags].concat(), b"").ok();
     };
     restore(&new, &["--raft-dir", logs.to_str().unwrap()]);
-    let created = [all_below(&new), all_below(&logs)].concat();
+    let created = [all_below(new.parent().unwrap()), all_below(&logs)].concat();
     assert!(created.iter().any(|path| path.extension().is_some_and(|it| it == "sst")));
     for path in created {
         assert_eq!(fs::metadata(&path).unwrap().uid(), NOBODY, "{path:?}");
     }
     assert!(all_below(&checkpoint).iter().all(|path| fs::metadata(path).unwrap().uid() == 0));
 
-    // Only the parent exists.
+    // The owner of a parent, such as a home directory, does not get the data.
     let child = dir.join("child");
     restore(&child, &[]);
-    assert!(all_below(&child).iter().all(|path| fs::metadata(path).unwrap().uid() == NOBODY));
+    assert!(all_below(&child).iter().all(|path| fs::metadata(path).unwrap().uid() == 0));
 
     // A region that is a link to a directory of root does not bring root's rights back.
     let of_root = node.scratch().join("of-root");

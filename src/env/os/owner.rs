@@ -12,25 +12,33 @@ use std::{fs, io};
 /// The user who gets the new files.
 static OWNER: OnceLock<u32> = OnceLock::new();
 
-/// If this process runs as root, it writes files as the owner of `data_dir`. If that is missing,
-/// the owner of `raft_dir` counts, and else that of the nearest parent. This holds for the calling
-/// thread, and for those that it starts later.
-pub fn keep_owner_of(data_dir: &Path, raft_dir: Option<&Path>) -> io::Result<()> {
-    let data_dir = &std::path::absolute(data_dir)?;
+/// If this process runs as root, it writes files as the owner of `dir`, or as that of `raft_dir` if
+/// `dir` is missing. This applies to the calling thread, and to the threads that it starts later.
+///
+/// If `dir` belongs to a further region, `node_dir` is the data directory. Its owner comes first,
+/// because that account can replace `dir` with a link.
+pub fn keep_owner_of(
+    dir: &Path,
+    node_dir: Option<&Path>,
+    raft_dir: Option<&Path>,
+) -> io::Result<()> {
     let existing = |dir: &Path| fs::metadata(dir).ok().filter(fs::Metadata::is_dir);
-    let above = data_dir.ancestors().skip(1).find_map(existing);
-    let owned = existing(data_dir).or_else(|| existing(raft_dir?));
-    let Some(owned) = owned.as_ref().or(above.as_ref()) else { return Ok(()) };
+    let own = node_dir.and_then(existing).filter(|it| it.uid() != 0).or_else(|| existing(dir));
+    let Some(owned) = own.clone().or_else(|| existing(raft_dir?)) else { return Ok(()) };
     if owned.uid() == 0 || !nix::unistd::geteuid().is_root() {
         return Ok(());
     }
 
-    // The owner cannot create the data directory in a directory of root.
-    if above.as_ref().is_some_and(|above| above.uid() == 0)
-        && fs::create_dir_all(crate::parent_of(data_dir)).is_ok()
-        && fs::DirBuilder::new().mode(0o700).create(data_dir).is_ok()
+    // The owner cannot create a directory in one of root, but it can create the further ones.
+    let dir = std::path::absolute(dir)?;
+    if own.is_none()
+        && let Some(first) = dir.ancestors().take_while(|dir| !dir.exists()).last()
+        && let parent = crate::parent_of(first)
+        && existing(parent).is_some_and(|parent| parent.uid() == 0)
+        && fs::DirBuilder::new().mode(0o700).create(first).is_ok()
     {
-        lchown(data_dir, Some(owned.uid()), Some(owned.gid()))?;
+        lchown(first, Some(owned.uid()), Some(owned.gid()))?;
+        fs::File::open(parent)?.sync_all()?;
     }
 
     write_as(owned.uid(), owned.gid())?;
@@ -62,7 +70,8 @@ fn write_as(user: u32, group: u32) -> io::Result<()> {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
 
-    setgroups(&[])?;
+    // A user namespace may forbid this. Root's groups give far fewer rights than root has.
+    let _ = setgroups(&[]);
     // The kernel now removes all capabilities that concern files.
     setfsgid(group.into());
     setfsuid(user.into());
