@@ -206,9 +206,10 @@ impl Client {
     }
 
     /// Writes many batches with up to `window` in flight, and returns an outcome for each, in
-    /// order. They may be applied in another order. The limits on the window and on an outage are
-    /// those of [`crate::Client::write_many`] with a session. If the future is dropped, the batches
-    /// in flight may still be applied, at most once.
+    /// order. The batches may be applied in another order. No further batch is sent while 256
+    /// batches or 8 MiB are in flight. An outage ends the call as it ends
+    /// [`crate::Client::write_many`]. If the future is dropped, the batches in flight may still be
+    /// applied, at most once.
     pub async fn write_many(
         &self,
         batches: impl IntoIterator<Item = WriteBatch>,
@@ -217,6 +218,7 @@ impl Client {
         let (caller, mut batches) = (self.caller(), batches.into_iter().fuse());
         let mut progress = Progress::new(&caller);
         let (mut in_flight, mut bytes, mut outcomes) = (VecDeque::new(), 0, Vec::new());
+        let mut yields_at = caller.after(Duration::from_millis(1));
         loop {
             // A further batch would use up its timeout in a queue.
             while in_flight.len() < window.clamp(1, MAX_SESSION_WINDOW.into())
@@ -227,6 +229,12 @@ impl Client {
                 let write = progress.check(&caller).and_then(|()| Write::batch(Cow::Owned(batch)));
                 in_flight.push_back((size, write.map(|write| self.send(write))));
                 bytes += size;
+
+                // The timeouts have begun, so a slow iterator must not keep the calls from running.
+                if caller.now() >= yields_at {
+                    tokio::task::yield_now().await;
+                    yields_at = caller.after(Duration::from_millis(1));
+                }
             }
 
             let Some((size, call)) = in_flight.pop_front() else { return outcomes };

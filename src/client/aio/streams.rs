@@ -26,7 +26,7 @@ pub struct Scan {
     steps: Steps<Pager>,
     snapshot: SequenceNumber,
     staleness: Option<Staleness>,
-    /// Where the scan continues, while a fetch has its pager or after the fetch has ended it.
+    /// The resume key, saved before each fetch. A fetch takes the pager, and drops it if it fails.
     resume: Option<Vec<u8>>,
 }
 

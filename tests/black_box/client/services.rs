@@ -319,19 +319,27 @@ async fn async_client_writes_many_batches_and_resumes_a_scan() {
     let outcomes = client.write_many(batches, 2).await;
     assert_eq!(Vec::from_iter(outcomes.iter().map(Result::is_ok)), [true, false, true, true]);
 
-    // The first poll takes only as many batches as the window and its bytes allow.
+    // Without replies, it takes only as many batches as the window and its bytes allow.
     for (value, most) in [(1, 256), (1 << 19, 16)] {
         let mut batch = WriteBatch::new();
         batch.put(b"d", &vec![0; value]).unwrap();
         let mut taken = 0;
         let batches = std::iter::repeat_n(batch, 1_000).inspect(|_| taken += 1);
-        tokio::select! {
-            biased;
-            _ = client.write_many(batches, usize::MAX) => panic!("no reply can have arrived"),
-            () = async {} => {}
-        }
+        let mut call = Box::pin(client.write_many(batches, usize::MAX));
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!((0..1_000).all(|_| call.as_mut().poll(&mut context).is_pending()));
+        drop(call);
         assert_eq!(taken, most);
     }
+
+    // Other tasks, such as the earlier calls, run between the batches of a slow iterator.
+    let (other, mut has_run) = (tokio::spawn(async {}), false);
+    let slow = std::iter::repeat_n(puts(&["d"]), 100).inspect(|_| {
+        std::thread::sleep(Duration::from_millis(2));
+        has_run = other.is_finished();
+    });
+    assert!(client.write_many(slow, 256).await.iter().all(Result::is_ok));
+    assert!(has_run);
 
     for (limit, resume) in [(2, Some(&b"c"[..])), (9, None)] {
         let options = ScanOptions { limit: Some(limit), ..ScanOptions::prefix("") };
