@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""surface.py: checks that the flags, JSON fields, HTTP routes, metrics, and Rust API of the last release still exist.
+"""surface.py: checks that the flags, JSON fields, HTTP routes, metrics, and Rust API of the recorded release still exist.
 
     bash .ci/run release surface                 builds the workspace, and runs the check
     python3 scripts/surface.py check [DIR]       DIR has the programs; default: target/release

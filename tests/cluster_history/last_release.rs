@@ -1,4 +1,4 @@
-//! Compares this build with the last release. CI runs these tests.
+//! Compares this build with the release `LAST`. CI runs these tests.
 
 mod table;
 

@@ -152,7 +152,7 @@ def archiver_faults(cluster: Cluster) -> None:
         check(exported_keys(machine, ARCHIVE) == cluster.keys, "the archive has other keys than the cluster")
 
     with archive_service(cluster):
-        # The base may already have the first write. A restarted archiver continues only a piece, and would take a second base.
+        # If the base already has the first write, the archive has no piece yet. A restarted archiver would then take a second base.
         wait_until_archived(cluster)
 
         # The members keep their log for a killed archiver, even across a compaction.
