@@ -12,7 +12,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
-use testkit::{Beachd, beachd, program, wait_until};
+use testkit::{Beachd, beachd, let_time_pass, program, wait_until};
 use tokio::task::JoinSet;
 
 fn connect(node: &Beachd) -> Client {
@@ -335,7 +335,7 @@ async fn async_client_writes_many_batches_and_resumes_a_scan() {
     // Other tasks, such as the earlier calls, run between the batches of a slow iterator.
     let (other, mut has_run) = (tokio::spawn(async {}), false);
     let slow = std::iter::repeat_n(puts(&["d"]), 100).inspect(|_| {
-        std::thread::sleep(Duration::from_millis(2));
+        let_time_pass(Duration::from_millis(2));
         has_run = other.is_finished();
     });
     assert!(client.write_many(slow, 256).await.iter().all(Result::is_ok));
