@@ -33,7 +33,7 @@ def check_programs(cluster: Cluster, version: str) -> None:
 
 def upgrade_nodes(cluster: Cluster, nodes: list[Node]) -> None:
     cluster.admin.must("rm -f before-upgrade.backup")
-    cluster.admin.must(UPGRADE.block("beachctl backup"))
+    cluster.admin.must(f"PATH={RUN}/OLD/bin:$PATH\n" + UPGRADE.block("beachctl backup"))
     for node in nodes:
         deliver_archive(node, "NEW")
         node.must(UPGRADE.block("tar -xf"))
@@ -67,6 +67,7 @@ def downgrade_by_restore(cluster: Cluster) -> None:
     backup = UPGRADING["Downgrade"].inline("before-upgrade")
     prepare_restore(cluster, backup)
     cluster.nodes[0].must(replace(RECOVERY["Restore three nodes"].block("beachd restore"), {"monday.backup": backup}))
+    cluster.nodes[0].must(UPGRADING["Downgrade"].inline("chown"))
     finish_restore(cluster, cluster.nodes)
     check_programs(cluster, "OLD")
 
