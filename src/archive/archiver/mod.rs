@@ -404,7 +404,11 @@ impl Archiver {
         let now = self.clock.now();
         let since = *self.progress().gap_since.get_or_insert(now);
         let is_certain = now.since(since) >= GAP_NS;
-        if ((since == now || is_certain) && self.resume()?) || !is_certain {
+        if (since == now || is_certain) && self.resume()? {
+            let has_skipped = self.progress().unbroken_after > tail.index;
+            return Ok(has_skipped.then_some(Event::Gap(tail.index)));
+        }
+        if !is_certain {
             return Ok(None);
         }
 
@@ -472,14 +476,20 @@ impl Archiver {
 
         // 2. Old chains go first, because the base may need their space. Times are those of the
         //    cluster, like the times in the files.
-        let (address, state) = self.members()?.swap_remove(0);
+        let mut members = self.members()?;
+        let has_next = |it: &LogState| tail.is_some_and(|tail| it.first <= tail.index.next());
+        let can_continue = members.iter().any(|(_, state)| has_next(state));
+        let (address, state) = members.swap_remove(0);
         let removal = self.remove_old_chains(&all, &bases, state.applied.unix_ms, on_event);
 
-        // 3. A base is due if a restore could not reach the tail, or would take long.
+        // 3. A base is due if a restore could not reach the tail, or would take long. A gap must be
+        //    reported first, because the archive would silently continue at the new base.
         let is_due = match (newest, unbroken_after) {
             (Some(base), Some(after)) if base.position.index >= after => {
-                self.is_outdated(base.position, &listing, state.applied)
-                    || (self.progress().is_unproven && state.applied.index > base.position.index)
+                let needs_proof =
+                    self.progress().is_unproven && state.applied.index > base.position.index;
+                can_continue
+                    && (needs_proof || self.is_outdated(base.position, &listing, state.applied))
             }
             _ => true,
         };

@@ -95,6 +95,31 @@ fn gap_is_reported_and_followed_by_a_base() {
     assert_eq!(cluster.chains(), [(1, 3), (8, 10)]);
 }
 
+/// Another base is due at the restart, because the only one is old, or has no piece.
+#[test]
+fn gap_is_reported_before_a_base_that_is_due_anyway() {
+    for (writes, hours) in [(2, 25), (0, 0)] {
+        let mut cluster = Cluster::new();
+        let process = cluster.follow();
+        cluster.archive_writes(&process, writes);
+        cluster.write(5);
+        cluster.release_logs();
+        cluster.skip_hours(hours);
+        let events = cluster.seconds(&cluster.open(None, None), 7);
+        assert!(matches!(events[..], [Event::Gap(_), Event::Base(_)]), "{events:?}");
+    }
+}
+
+#[test]
+fn gap_is_reported_if_another_archiver_has_taken_the_base() {
+    let mut cluster = Cluster::new();
+    let (fast, slow) = (cluster.follow(), cluster.follow());
+    cluster.write(5);
+    cluster.release_logs();
+    cluster.seconds(&fast, 7);
+    assert_eq!(cluster.seconds(&slow, 7), [Event::Gap(LogIndex(1))]);
+}
+
 #[test]
 fn other_history_of_the_uid_is_a_gap() {
     let mut cluster = Cluster::new();
