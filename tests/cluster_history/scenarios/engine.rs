@@ -9,6 +9,7 @@ use super::{
 use crate::faults::{fall_behind, installed};
 use crate::load::client;
 use crate::rot::of_kind;
+use beachdb_base::SequenceNumber;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::LOG_TAIL_ENTRIES;
@@ -23,6 +24,8 @@ use testkit::preload::{LITTLE_SPACE, preload};
 use testkit::strace::Strace;
 use testkit::{batch_of, batch_ref, frame_of, happens_within, wait_until};
 
+/// The end of a range that begins at [`KEY`].
+const END: &[u8] = b"l";
 /// Bytes of a value that fills a small memtable.
 const LARGE: usize = 2 << 20;
 /// How long a system call is held at most: enough to do something meanwhile, and not too long to
@@ -37,6 +40,7 @@ pub fn of(bug: Bug) -> Option<Scenario> {
         Bug::InputsRemovedEarly => a_compaction_is_killed_before_its_edit,
         Bug::TombstoneDroppedEarly => a_key_is_deleted_while_there_is_little_space,
         Bug::RangeDeleteForgottenEarly => a_range_of_a_table_is_deleted,
+        Bug::RangeDeleteIgnoresSnapshot | Bug::RangeDeleteTakesItsEnd => a_range_is_deleted,
         Bug::OldestReadableNotRaised => a_read_comes_too_late,
         Bug::ReleaseAboveFlushed => much_is_written_during_a_flush,
         Bug::ResetLosesHardState => a_voter_installs_a_snapshot,
@@ -145,16 +149,42 @@ fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
     assert!(!has_returned, "a deleted key is there again");
 }
 
+/// Writes [`KEY`], [`END`], and so many keys between them that a delete of the range is not replaced
+/// with tombstones. Returns the revision.
+fn fill_range(cluster: &Cluster) -> SequenceNumber {
+    let mut batch = batch_of(&[(KEY, VALUE), (END, VALUE)]);
+    for n in 0..2_000_u16 {
+        batch.put(&[KEY, &n.to_be_bytes()].concat(), VALUE).expect("a valid key");
+    }
+    let reply = cluster.node(1).connect().write(&batch).response;
+    let Response::Written { last_seq, .. } = reply else { panic!("{reply:?}") };
+    last_seq
+}
+
+fn delete_range(cluster: &Cluster) {
+    let mut batch = WriteBatch::new();
+    batch.delete_range(KEY, END).expect("a range");
+    cluster.node(1).connect().write(&batch).written();
+}
+
 /// The key is in a table already when the range delete is flushed.
 fn a_range_of_a_table_is_deleted(wrap: &[String]) {
     let cluster = without_history(wrap);
-    cluster.put(KEY, VALUE);
+    fill_range(&cluster);
     cluster.ctl(&["compact"]).ok();
-    let mut batch = WriteBatch::new();
-    batch.delete_range(KEY, b"l").expect("a range");
-    cluster.node(1).connect().write(&batch).written();
+    delete_range(&cluster);
     cluster.ctl(&["compact"]).ok();
     assert_eq!(cluster.get(1, KEY), None, "a deleted key");
+}
+
+/// The delete hides neither the key at its end, nor anything from a read of the past.
+fn a_range_is_deleted(wrap: &[String]) {
+    let cluster = formed(1, wrap);
+    let snapshot = fill_range(&cluster);
+    delete_range(&cluster);
+    assert_eq!(cluster.get(1, END).as_deref(), Some(VALUE), "the key at the end of the range");
+    let read = cluster.node(1).connect().ask(&Request::Get { key: KEY, snapshot }).response;
+    assert!(matches!(read, Response::Value { .. }), "a read from before the delete: {read:?}");
 }
 
 /// The versions that it would find were dropped: the reply must say so, and not that the key is
@@ -238,6 +268,7 @@ fn a_write_that_was_applied_is_sent_again(wrap: &[String]) {
 fn a_key_changes_while_it_is_read_ahead(wrap: &[String]) {
     let mut cluster = formed(1, wrap);
     cluster.put(KEY, b"old");
+    cluster.put(b"other", VALUE);
     cluster.ctl(&["compact"]).ok();
     // A restart empties the cache.
     cluster.kill(1);
@@ -249,7 +280,9 @@ fn a_key_changes_while_it_is_read_ahead(wrap: &[String]) {
     let mut delete = WriteBatch::new();
     delete.delete(KEY).expect("a valid key");
     let mut create = batch_of(&[(KEY, VALUE)]);
-    create.require(KEY, Expect::Absent).expect("one condition");
+    create.require(KEY, Expect::Absent).expect("a condition");
+    // Only the disk has this key, so the write is judged after the read of both keys.
+    create.require(b"other", Expect::Exists).expect("a condition");
     let frame = |batch, id| {
         frame_of(&Request::Write { opcode: Opcode::Write, batch: batch_ref(batch) }, id)
     };
