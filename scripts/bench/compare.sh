@@ -107,7 +107,7 @@ can() { # SERVER WORKLOAD
 }
 measure_side() { # ROUND SIDE
   local round=$1 side=$2 server=${2%-*} dir=$WORK_DIR/$1-$2 probe=(--probe "$WORK_DIR") case workload shape json written=
-  case $server in inline|helper) probe=(--no-probe) ;; esac
+  case $server in inline|helper) probe=(--no-probe --overwrite) ;; esac # the ideal server cannot list its keys
   start_servers "$side" "$dir"
   for case in $CASES; do
     workload=${case%-*} shape=${case##*-} json=$OUT/$round.$side.$case.json
