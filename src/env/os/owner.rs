@@ -71,7 +71,7 @@ fn write_as(user: u32, group: u32) -> io::Result<()> {
     }
 
     // A user namespace may forbid this. Root's groups give far fewer rights than root has.
-    let _ = setgroups(&[]);
+    setgroups(&[]).ok();
     // The kernel now removes all capabilities that concern files.
     setfsgid(group.into());
     setfsuid(user.into());
