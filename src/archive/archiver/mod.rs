@@ -235,19 +235,16 @@ impl Archiver {
         }
     }
 
-    /// Moves the tail to the folder's last intact file. Returns whether it has advanced.
+    /// Moves the tail to the folder's last intact piece, or else to a later base. The piece comes
+    /// first, because a base may be ahead of it. Returns whether the tail has advanced.
     fn resume(&self) -> Result<bool, ArchiveError> {
         let listing = self.folder.list()?;
         let piece = listing.pieces().rev().find_map(|name| self.end_of(name).ok());
         let base = listing.bases().rev().find_map(|name| self.end_of(name).ok());
-        let Some(end) = base.into_iter().chain(piece).max_by_key(|end| end.index) else {
-            return Ok(false);
-        };
 
         let mut progress = self.progress();
-        if progress.tail.is_some_and(|tail| tail.index >= end.index) {
-            return Ok(false);
-        }
+        let is_ahead = |end: &Tail| progress.tail.is_none_or(|tail| tail.index < end.index);
+        let Some(end) = piece.into_iter().chain(base).find(is_ahead) else { return Ok(false) };
         progress.advance(end);
         progress.is_unproven = end.content.is_none();
         progress.unbroken_after = listing.unbroken_after(end.index);

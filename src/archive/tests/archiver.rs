@@ -120,6 +120,30 @@ fn gap_is_reported_if_another_archiver_has_taken_the_base() {
     assert_eq!(cluster.seconds(&slow, 7), [Event::Gap(LogIndex(1))]);
 }
 
+/// The simulator found this with seed 10212.
+#[test]
+fn restart_between_a_base_and_its_pieces_leaves_no_gap() {
+    for has_log in [true, false] {
+        let mut cluster = Cluster::new();
+        let process = cluster.follow();
+        cluster.archive_writes(&process, 2);
+        cluster.write(2);
+        cluster.skip_hours(25);
+        cluster.report(&process.members, process.archiver.report());
+        finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+        assert_eq!(cluster.files(), [base(1), piece(2, 3), base(5)]);
+
+        if !has_log {
+            cluster.release_logs();
+        }
+        let events = cluster.seconds(&cluster.open(None, None), 7);
+        match has_log {
+            true => assert_eq!((events, cluster.chains()), (vec![], vec![(1, 5)])),
+            false => assert_eq!(events, [Event::Gap(LogIndex(3))]),
+        }
+    }
+}
+
 #[test]
 fn other_history_of_the_uid_is_a_gap() {
     let mut cluster = Cluster::new();
