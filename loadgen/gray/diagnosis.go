@@ -49,7 +49,7 @@ func countSentAway() (count int) {
 	for _, n := range nodes {
 		text, err := os.ReadFile(n.LogFile)
 		must(err)
-		count += bytes.Count(text, []byte("health: redirecting its clients"))
+		count += bytes.Count(text, []byte("health: sending clients away"))
 	}
 	return count
 }

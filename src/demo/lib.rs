@@ -67,7 +67,8 @@ pub fn run(port: u16, may_move: bool) -> Result<(), String> {
     let mut nodes = Nodes::start(Arc::clone(&state))?;
     let mut random = OsRandom::new();
     let secret = Token::new(|| random.next_u64()).reveal().to_owned();
-    let address = format!("http://{}/#secret={secret}", state.address(0, Port::Http));
+    // Scripts read this address, so it keeps the name `token`.
+    let address = format!("http://{}/#token={secret}", state.address(0, Port::Http));
     let (commands, received) = mpsc::channel();
     for (node, listener) in proxies {
         spawn(&state, move |state| proxy::serve_peers(state, node, &listener));

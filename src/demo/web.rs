@@ -93,7 +93,7 @@ impl Web {
         let path = head.target.split('?').next().unwrap_or_default();
         match head.method {
             "GET" => page(path),
-            "POST" if header("x-demo-secret") != self.secret.as_bytes() => {
+            "POST" if header("x-demo-token") != self.secret.as_bytes() => {
                 let why = "the buttons need the address that beachd demo has printed\n";
                 Page::text((403, "Forbidden"), why)
             }

@@ -94,7 +94,7 @@ test("demo", async (t) => {
   });
 
   await t.test("buttons need the secret, and a node's own page has none", async () => {
-    const refused = await fetch(new URL("/demo/kill/1", demo.address), { method: "POST", headers: { "X-Demo-Secret": "guess" } });
+    const refused = await fetch(new URL("/demo/kill/1", demo.address), { method: "POST", headers: { "X-Demo-Token": "guess" } });
     assert.equal(refused.status, 403);
     const own = await open(browser, `http://127.0.0.1:${demo.port + 102}/`, { viewport: { width: 360, height: 700 } });
     await shows(own.page, "#verdict", /^Healthy: 3 of 3/);

@@ -25,7 +25,7 @@ test("a visitor's write", async (t) => {
   const follower = leader === 1 ? 2 : 1;
   const row = (node) => `#write tr[data-node="${node}"]`;
   const secret = new URL(demo.address).hash.split("=")[1];
-  const post = (port, secret, put) => fetch(`http://127.0.0.1:${port}/demo/put`, { method: "POST", headers: { "X-Demo-Secret": secret, "X-Demo-Put": JSON.stringify(put) } });
+  const post = (port, secret, put) => fetch(`http://127.0.0.1:${port}/demo/put`, { method: "POST", headers: { "X-Demo-Token": secret, "X-Demo-Put": JSON.stringify(put) } });
 
   await t.test("it stays text, and waits in the memtables of the running nodes", async () => {
     // Just after a flush, the last writes of the load cannot fill the memtables.

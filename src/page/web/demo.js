@@ -18,7 +18,7 @@ import { writePanel } from "./write.js";
 const NO_SECRET = "The buttons need the secret in the address that beachd demo printed.";
 const WRITING = "The write waits for a majority.";
 
-const secret = () => new URLSearchParams(location.hash.slice(1)).get("secret");
+const secret = () => new URLSearchParams(location.hash.slice(1)).get("token");
 /** Why the last button has failed. */
 let problem = "";
 /** The progress or the failure of the last write. */
@@ -30,7 +30,7 @@ let writeNotice = "";
  * @param {Record<string, string>} headers
  */
 async function post(path, headers = {}) {
-  const reply = await fetch(`demo/${path}`, { method: "POST", headers: { "X-Demo-Secret": secret() ?? "", ...headers } }).catch(() => null);
+  const reply = await fetch(`demo/${path}`, { method: "POST", headers: { "X-Demo-Token": secret() ?? "", ...headers } }).catch(() => null);
   if (!reply) return "The demo did not reply.";
   if (reply.status === 403) return NO_SECRET;
   return reply.ok ? "" : reply.text();

@@ -104,7 +104,7 @@ fn set_state(cx: &mut Context, requests: &mut Requests, state: Option<Unhealthy>
     cx.replica.lifecycle_mut().set_unhealthy(state);
     match state {
         Some(Unhealthy { cause, serving: Some(node) }) if !had_sent_away => {
-            log::warn!("health: redirecting its clients cause={} serving={node}", cause.name());
+            log::warn!("health: sending clients away cause={} serving={node}", cause.name());
             requests.send_away(cx);
         }
         Some(Unhealthy { serving: None, .. }) | None if had_sent_away => {
