@@ -78,7 +78,7 @@ pub struct Options {
 /// What a step has done, as far as the operator should know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// No member has the entries after this one, so the archive continues with a new base.
+    /// No member has the entries after this one, so the archive continues at a later base.
     Gap(LogIndex),
     /// The folder lacks a file before this entry, so it needs a new base.
     FileMissing(LogIndex),
@@ -124,7 +124,7 @@ struct Progress {
     base_retries: Backoff,
     /// The files that a restore cannot use; `None` until the newest chain was checked.
     damaged: Option<BTreeSet<FileName>>,
-    /// An earlier run has left only a base, so nothing shows that the log continues its history.
+    /// No piece reaches the last base of an earlier run, so the log may have another history.
     is_unproven: bool,
 }
 
@@ -184,7 +184,8 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// Continues after the last intact file of the folder, which is created if it is missing.
+    /// Continues after the folder's last intact piece, or else its last base. A missing folder is
+    /// created.
     pub fn open(
         folder: Folder,
         members: Arc<Members>,
@@ -206,7 +207,7 @@ impl Archiver {
         });
         let archiver = Self { folder, members, clock, options, progress };
         archiver.folder.tidy()?;
-        archiver.resume()?;
+        archiver.resume(true)?;
         Ok(archiver)
     }
 
@@ -235,18 +236,21 @@ impl Archiver {
         }
     }
 
-    /// Moves the tail to the folder's last intact piece, or else to a later base. The piece comes
-    /// first, because a base may be ahead of it. Returns whether the tail has advanced.
-    fn resume(&self) -> Result<bool, ArchiveError> {
+    /// Moves the tail to the folder's last intact piece. A later base comes second, and only if
+    /// `may_skip`, because the members may still have the entries between the two. Returns whether
+    /// the tail has advanced.
+    fn resume(&self, may_skip: bool) -> Result<bool, ArchiveError> {
         let listing = self.folder.list()?;
         let piece = listing.pieces().rev().find_map(|name| self.end_of(name).ok());
         let base = listing.bases().rev().find_map(|name| self.end_of(name).ok());
 
         let mut progress = self.progress();
         let is_ahead = |end: &Tail| progress.tail.is_none_or(|tail| tail.index < end.index);
-        let Some(end) = piece.into_iter().chain(base).find(is_ahead) else { return Ok(false) };
+        let mut ends = piece.into_iter().chain(base.filter(|_| may_skip));
+        let Some(end) = ends.find(is_ahead) else { return Ok(false) };
         progress.advance(end);
-        progress.is_unproven = end.content.is_none();
+        progress.is_unproven =
+            end.content.is_none() || base.is_some_and(|base| base.index > end.index);
         progress.unbroken_after = listing.unbroken_after(end.index);
         listing.0.keys().for_each(|name| progress.add_file(*name));
         Ok(true)
@@ -401,7 +405,7 @@ impl Archiver {
         let now = self.clock.now();
         let since = *self.progress().gap_since.get_or_insert(now);
         let is_certain = now.since(since) >= GAP_NS;
-        if (since == now || is_certain) && self.resume()? {
+        if (since == now || is_certain) && self.resume(is_certain)? {
             let has_skipped = self.progress().unbroken_after > tail.index;
             return Ok(has_skipped.then_some(Event::Gap(tail.index)));
         }
@@ -474,13 +478,13 @@ impl Archiver {
         // 2. Old chains go first, because the base may need their space. Times are those of the
         //    cluster, like the times in the files.
         let mut members = self.members()?;
-        let has_next = |it: &LogState| tail.is_some_and(|tail| it.first <= tail.index.next());
-        let can_continue = members.iter().any(|(_, state)| has_next(state));
+        let next = self.progress().tail.map(|tail| tail.index.next());
+        let can_continue = members.iter().any(|(_, state)| Some(state.first) <= next);
         let (address, state) = members.swap_remove(0);
         let removal = self.remove_old_chains(&all, &bases, state.applied.unix_ms, on_event);
 
-        // 3. A base is due if a restore could not reach the tail, or would take long. A gap must be
-        //    reported first, because the archive would silently continue at the new base.
+        // 3. A base is due if a restore could not reach the tail, or would take long. The latter
+        //    waits while no member has the next entry, because the gap causes a base anyway.
         let is_due = match (newest, unbroken_after) {
             (Some(base), Some(after)) if base.position.index >= after => {
                 let needs_proof =

@@ -120,28 +120,42 @@ fn gap_is_reported_if_another_archiver_has_taken_the_base() {
     assert_eq!(cluster.seconds(&slow, 7), [Event::Gap(LogIndex(1))]);
 }
 
+/// An archiver has stopped right after its daily base.
+fn base_ahead_of_its_pieces() -> Cluster {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.archive_writes(&process, 2);
+    cluster.write(2);
+    cluster.skip_hours(25);
+    cluster.report(&process.members, process.archiver.report());
+    finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+    assert_eq!(cluster.files(), [base(1), piece(2, 3), base(5)]);
+    cluster
+}
+
 /// The simulator found this with seed 10212.
 #[test]
 fn restart_between_a_base_and_its_pieces_leaves_no_gap() {
-    for has_log in [true, false] {
-        let mut cluster = Cluster::new();
-        let process = cluster.follow();
-        cluster.archive_writes(&process, 2);
-        cluster.write(2);
-        cluster.skip_hours(25);
-        cluster.report(&process.members, process.archiver.report());
-        finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
-        assert_eq!(cluster.files(), [base(1), piece(2, 3), base(5)]);
+    let mut cluster = base_ahead_of_its_pieces();
+    assert_eq!(cluster.seconds(&cluster.open(None, None), 7), []);
+    assert_eq!(cluster.chains(), [(1, 5)]);
+}
 
-        if !has_log {
-            cluster.release_logs();
-        }
-        let events = cluster.seconds(&cluster.open(None, None), 7);
-        match has_log {
-            true => assert_eq!((events, cluster.chains()), (vec![], vec![(1, 5)])),
-            false => assert_eq!(events, [Event::Gap(LogIndex(3))]),
-        }
-    }
+#[test]
+fn restart_skips_to_a_base_only_when_the_gap_is_certain() {
+    let mut cluster = base_ahead_of_its_pieces();
+    cluster.release_logs();
+    let process = cluster.open(None, None);
+    assert_eq!(cluster.seconds(&process, 4), []);
+    assert_eq!(cluster.seconds(&process, 3), [Event::Gap(LogIndex(3))]);
+}
+
+#[test]
+fn base_ahead_of_its_pieces_is_not_trusted_to_match_the_log() {
+    let mut cluster = base_ahead_of_its_pieces();
+    cluster.write(2);
+    cluster.seconds(&cluster.open(None, None), 7);
+    assert_eq!(cluster.files().last(), Some(&base(7)));
 }
 
 #[test]

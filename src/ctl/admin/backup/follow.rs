@@ -294,7 +294,7 @@ fn show(out: Output, archiver: &Archiver, event: Event) {
         Event::Gap(after) => {
             return eprintln!(
                 "beachctl: the archive has a gap, because no member has the log after entry {after}; \
-                 taking a new base"
+                 it continues at a later base"
             );
         }
         Event::FileMissing(before) => {
