@@ -149,8 +149,8 @@ fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
     assert!(!has_returned, "a deleted key is there again");
 }
 
-/// Writes [`KEY`], [`END`], and so many keys between them that a delete of the range is not replaced
-/// with tombstones. Returns the revision.
+/// Writes [`KEY`], [`END`], and so many keys between them that a delete of the range is not
+/// replaced with tombstones. Returns the revision.
 fn fill_range(cluster: &Cluster) -> SequenceNumber {
     let mut batch = batch_of(&[(KEY, VALUE), (END, VALUE)]);
     for n in 0..2_000_u16 {
