@@ -13,8 +13,8 @@
 //! - Memtables are flushed in the order in which they were frozen. Each is removed when its edit is
 //!   durable.
 //! - If the disk is full, or the sstable cannot be created or read back, the flush is retried after
-//!   a second. The data stays in memory and in the log. An edit that was begun is retried before
-//!   any other.
+//!   a second. The data stays in memory and in the log. The retry may include later deletes, so
+//!   that it fits. An edit that was begun is retried before any other.
 //! - Any other failure of a flush or a compaction is final: nothing is installed after it.
 
 mod job;
@@ -241,6 +241,7 @@ impl Flush {
             // and allows the removal of sstables.
             Stage::Waiting(_, None) if !cx.versions.has_manifest() => self.write_empty_edit(cx),
             Stage::Waiting(_, None) => {
+                cx.memtables.extend_oldest(cx.versions.durable(), &cx.jobs);
                 if !self.start(cx) {
                     cx.read_only = None;
                 }

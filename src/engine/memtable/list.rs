@@ -35,6 +35,11 @@ use beachdb_base::{InternalOp, KeyVersion, LogIndex, SequenceNumber, Term};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
+/// The limit of an extended memtable. Its arena cannot overflow at this size.
+const MAX_EXTENDED_BYTES: usize = 128 << 20;
+/// The most entries that extend it at once. The owner's thread copies them.
+const MAX_EXTENSION_ENTRIES: usize = 100_000;
+
 pub(crate) struct Frozen {
     pub memtable: Arc<Memtable>,
     /// The last entry applied before the freeze.
@@ -370,6 +375,34 @@ impl MemtableList {
         // Queue even an empty memtable. Its flush records the applied index, which lets the owner
         // release the log.
         self.frozen.push_back(Frozen { memtable, applied: self.applied, last_seq: self.last_seq });
+    }
+
+    /// Moves later memtables into the oldest frozen one, whose flush has failed. The next attempt
+    /// can then omit the values that they have deleted. A memtable with much live data stays apart,
+    /// because the oldest may fit only without it. Does nothing while a reader holds the oldest.
+    pub fn extend_oldest(&mut self, flushed: &State, jobs: &Jobs) {
+        let most_bytes = self.max_bytes.saturating_mul(2).min(MAX_EXTENDED_BYTES);
+        loop {
+            let next = self.frozen.get(1).map_or(&self.active, |next| &next.memtable);
+            let has_room = |Frozen { memtable: oldest, .. }: &Frozen| {
+                Arc::strong_count(oldest) == 1
+                    && oldest.memory_bytes() + next.memory_bytes() <= most_bytes
+                    && next.len() <= MAX_EXTENSION_ENTRIES
+                    && next.live_bytes() <= oldest.payload_bytes() / 8
+            };
+            if !self.frozen.front().is_some_and(has_room) {
+                return;
+            }
+
+            if self.frozen.len() == 1 {
+                self.freeze(flushed);
+            }
+            let Some(next) = self.frozen.remove(1) else { return };
+            let oldest = &mut self.frozen[0];
+            Arc::get_mut(&mut oldest.memtable).expect("no reader holds it").absorb(&next.memtable);
+            (oldest.applied, oldest.last_seq) = (next.applied, next.last_seq);
+            jobs.release(move || drop(next));
+        }
     }
 
     /// Frees the oldest frozen memtable, whose flush is durable.

@@ -37,7 +37,7 @@ use arena::Arena;
 pub use arena::EntryRef;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
-use beachdb_base::internal_key::{ValueKind, pack_trailer, seek_trailer};
+use beachdb_base::internal_key::{ValueKind, pack_trailer, seek_trailer, unpack_trailer};
 use std::ops::Deref;
 use std::sync::Arc;
 use tree::{Cursor, Tree};
@@ -114,6 +114,32 @@ impl Memtable {
             self.deletes - usize::from(was_delete) + usize::from(kind == ValueKind::Delete);
         let loc = self.arena.push(key, pack_trailer(seq, kind), b"", value);
         self.tree.replace(cursor, loc);
+    }
+
+    /// The bytes of the newest value of each key.
+    pub(crate) fn live_bytes(&self) -> usize {
+        let (mut iter, mut bytes) = (MemIter::new(self), 0);
+        iter.seek_to_first();
+        while let Some(entry) = iter.entry() {
+            bytes += entry.value.len();
+            iter.next_key();
+        }
+        bytes
+    }
+
+    /// Adds all changes of the memtable that has followed this one.
+    pub(crate) fn absorb(&mut self, next: &Self) {
+        for entry in next.since(SequenceNumber::ZERO) {
+            let (seq, kind) = unpack_trailer(entry.trailer).expect("a memtable has valid trailers");
+            if !entry.key.starts_with(RESERVED_KEY_PREFIX) {
+                self.insert(entry.key, seq, kind, entry.value);
+            } else if next.newest(entry.key, seq) == Some(entry) {
+                // `since` also returns the replaced versions of a row, and may return them last.
+                self.replace(entry.key, seq, kind, entry.value);
+            }
+        }
+        next.range_deletes.iter().for_each(|delete| self.delete_range(Arc::clone(delete)));
+        self.added_keys += next.added_keys;
     }
 
     /// Keeps a range delete for the flush.
@@ -432,5 +458,17 @@ mod tests {
             &model,
             &[(vec![b'p'; 100], 9_999), (b"q".to_vec(), 1), (b"a".to_vec(), 1)],
         );
+    }
+
+    #[test]
+    fn absorb_keeps_the_last_version_of_a_replaced_row() {
+        let (row, seq) = ([RESERVED_KEY_PREFIX, b"row"].concat(), SequenceNumber(1));
+        let (mut memtable, mut next) = (Memtable::new(), Memtable::new());
+        memtable.replace(&row, seq, ValueKind::Put, b"first");
+        next.replace(&row, seq, ValueKind::Put, &[0; 100_000]);
+        next.replace(&row, seq, ValueKind::Put, b"last");
+        memtable.absorb(&next);
+        assert_eq!(memtable.newest(&row, seq).map(|entry| entry.value.len()), Some(4));
+        assert_eq!(memtable.len(), 1);
     }
 }

@@ -130,6 +130,53 @@ fn a_flush_that_drops_versions_raises_the_oldest_readable_sequence_number_durabl
     assert!(matches!(rig.try_get("k", Some(99)), Err(EngineError::SnapshotInFuture { .. })));
 }
 
+/// Guarantee: F2
+#[test]
+fn a_flush_without_space_includes_later_deletes() {
+    let mut rig = Rig::new(1);
+    rig.write(&[("old", Some("1"))]);
+    rig.flush();
+    let mut random = beachdb_env::sim::SimRandom::new(1);
+    let value = String::from_iter((0..40_000).map(|_| char::from(random.below(128) as u8)));
+    rig.write(&[("a", Some(&value)), ("b", Some(&value)), ("c", Some("1"))]);
+    rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes() + 20_000));
+    assert_eq!(rig.flush(), []);
+
+    // One delete is frozen by itself, and the others are in the active memtable.
+    rig.write(&[("a", None)]);
+    rig.engine.freeze();
+    rig.delete_range("old", "p");
+    rig.write(&[("b", None)]);
+
+    // The job of a reader delays this, but only while it exists.
+    let reader = rig.engine.sample_history(0);
+    rig.pass_time(RETRY_NS);
+    assert_eq!(rig.settle(), []);
+    drop(reader);
+    rig.pass_time(RETRY_NS);
+    assert_eq!(rig.settle(), [LogIndex(5)]);
+    assert_eq!(rig.engine.read_only_reason(), None);
+
+    rig.sim.disk.set_capacity(None);
+    rig.reopen().unwrap();
+    assert_eq!(rig.scan(ScanOptions::default()), pairs(&[("c", "1")]));
+}
+
+#[test]
+fn a_flush_without_space_includes_later_puts_only_if_they_are_deleted() {
+    for (is_deleted, flushed) in [(false, 1), (true, 3)] {
+        let (mut rig, value) = (Rig::new(1), "v".repeat(10_000));
+        rig.write(&[("a", Some(&value))]);
+        rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes()));
+        assert_eq!(rig.flush(), []);
+        rig.write(&[("b", Some(&value))]);
+        rig.write(&[(if is_deleted { "b" } else { "c" }, None)]);
+        rig.sim.disk.set_capacity(None);
+        rig.pass_time(RETRY_NS);
+        assert_eq!(rig.settle(), [LogIndex(flushed)]);
+    }
+}
+
 #[test]
 fn a_flush_that_drops_nothing_leaves_old_snapshots_readable() {
     let mut rig = Rig::new(1);

@@ -203,6 +203,38 @@ fn paged_read_never_fills_a_disk_for_good() {
     }
 }
 
+/// Guarantee: F2
+#[test]
+fn deletes_free_a_memtable_that_the_disk_cannot_take() {
+    let (mut cluster, node) = Cluster::with_leader(1, |config| {
+        with_reserve(config);
+        config.memtable_bytes = 4 << 20;
+    });
+    let put = TxnOp::put(b"first".to_vec(), b"1".to_vec());
+    cluster.txn(node, &Txn { then_ops: vec![put], ..Txn::default() }).unwrap();
+    cluster.driver(node).node.machine_mut().freeze();
+    cluster.settle();
+    let keys = Vec::from_iter((0..8).map(|n| format!("key-{n}")));
+    for key in &keys {
+        let word = |n: u32| beachdb_base::hash::key_hash(format!("{key}{n}").as_bytes());
+        let value = String::from_iter((0..20_000).map(|n| format!("{:x}", word(n))));
+        cluster.put(node, key, &value);
+    }
+    cluster.shrink_disk(node, 64 << 10);
+    let cannot_flush = |c: &Cluster| c.node(node).machine().read_only_reason().is_some();
+    cluster.pass(20_000);
+    assert!(cannot_flush(&cluster));
+
+    for key in &keys {
+        cluster.send_delete(node, key);
+    }
+    cluster.run_until(30_000, |c| !cannot_flush(c));
+    cluster.restart(node);
+    cluster.elect();
+    assert_eq!(cluster.get(node, "key-0"), None);
+    assert_eq!(cluster.get(node, "first").as_deref(), Some("1"));
+}
+
 #[test]
 fn full_disk_keeps_a_history_that_frees_nothing() {
     let (mut cluster, leader) = with_history(3);

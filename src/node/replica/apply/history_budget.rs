@@ -15,8 +15,9 @@ use beachdb_env::{JobId, Lane};
 
 /// The shortest time between two measurements.
 const MEASURE_EVERY_NS: u64 = 30_000_000_000;
-/// The same on a full disk.
-const FULL_MEASURE_EVERY_NS: u64 = 1_000_000_000;
+/// The same on a full disk. The retry of a flush, once a second, cannot add deletes to a memtable
+/// that a job is measuring. With equal periods, the two could collide every time.
+const FULL_MEASURE_EVERY_NS: u64 = 1_100_000_000;
 /// The same while the history may exceed the free space.
 pub(super) const CROWDED_MEASURE_EVERY_NS: u64 = 250_000_000;
 /// The history takes one of this many parts of the free space. Its rewrite needs the other one.
