@@ -258,10 +258,7 @@ fn large_write_never_blocks_the_deletes_of_a_small_volume() {
     let value = b64(&"v".repeat(MAX_VALUE_BYTES));
     let mut put =
         |n: u32| http.post("kv/put", &json!({"key": b64(&n.to_string()), "value": value}));
-    // Such a large put is refused as busy while one of the node's own entries is uncommitted.
-    let replies = (0..8).map(&mut put);
-    let mut replies = replies.filter(|(_, it)| it["message"] != "etcdserver: too many requests");
-    let (_, refusal) = replies.find(|(status, _)| *status != 200).expect("it is full");
+    let (_, refusal) = (0..8).map(&mut put).find(|(status, _)| *status != 200).expect("it is full");
     assert!(refusal["message"].as_str().is_some_and(|it| it.contains("space")), "{refusal}");
     http.ok("kv/deleterange", &json!({"key": b64("0"), "range_end": b64("9")}));
 }
