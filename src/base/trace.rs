@@ -148,12 +148,17 @@ impl StageStats {
     /// of a bound may be on either side of it.
     #[must_use]
     pub fn split(&self, stage: Stage, bounds: &[u64]) -> Vec<u64> {
-        let mut counts = vec![0; bounds.len() + 1];
-        let mut at = 0;
-        for step in self.histograms[stage as usize].iter_recorded() {
-            at += bounds[at..].iter().take_while(|&&end| end < step.value_iterated_to()).count();
-            counts[at] += step.count_at_value();
-        }
+        let histogram = &self.histograms[stage as usize];
+        let mut low = histogram.min();
+        // `count_between` is several times as fast as an iterator of the histogram.
+        let count_up_to = |&end: &u64| {
+            let high = end.min(histogram.max());
+            let count = histogram.count_between(low, high);
+            low = low.max(histogram.next_non_equivalent(high));
+            count
+        };
+        let mut counts: Vec<_> = bounds.iter().map(count_up_to).collect();
+        counts.push(histogram.len() - counts.iter().sum::<u64>());
         counts
     }
 
@@ -211,6 +216,10 @@ mod tests {
         }
         assert_eq!(stats.split(Stage::Sync, &[1_000, 10_000, 20_000, 1_000_000]), [2, 2, 0, 1, 1]);
         assert_eq!(stats.split(Stage::Parse, &[1_000]), [0, 0]);
+        // Each sample counts once: with bounds in one bucket, and with bounds beyond all samples.
+        assert_eq!(stats.split(Stage::Sync, &[5_000, 5_001, 1 << 40, 1 << 41]), [4, 0, 2, 0, 0]);
+        stats.record(Stage::Apply, 5_000);
+        assert_eq!(stats.split(Stage::Apply, &[10, 100, 9_000, 10_000]), [0, 0, 1, 0, 0]);
         assert_eq!(stats.sum_ns(Stage::Sync), 59_000_710_501);
     }
 

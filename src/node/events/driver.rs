@@ -755,4 +755,10 @@ impl Node {
     pub fn stats(&self, now: Nanos) -> Stats<EngineReport> {
         report::stats(self, now)
     }
+
+    /// [`Self::stats`] without its histograms and events, which take long to collect.
+    #[must_use]
+    pub fn counters(&self, now: Nanos) -> Stats<EngineReport> {
+        report::counters(self, now)
+    }
 }

@@ -142,13 +142,22 @@ pub(super) fn status(node: &Node, now: Nanos) -> Status {
 }
 
 pub(super) fn stats(node: &Node, now: Nanos) -> Stats<EngineReport> {
-    let Node { cx, requests, .. } = node;
-    let (replica, stages) = (&cx.replica, &cx.admission.stages);
+    let stages = &node.cx.admission.stages;
     let histogram = |stage: Stage| {
         let (summary, buckets) = (Some(stages.summary(stage)), stages.buckets(stage));
         (stage.name().to_owned(), StageHistogram { summary, buckets })
     };
-    let events = replica.trace().last(EVENTS_SHOWN);
+    let events = node.cx.replica.trace().last(EVENTS_SHOWN);
+    Stats {
+        stages: Stage::ALL.map(histogram).into(),
+        events: events.iter().map(|event| serde_json::json!(event)).collect(),
+        ..counters(node, now)
+    }
+}
+
+pub(super) fn counters(node: &Node, now: Nanos) -> Stats<EngineReport> {
+    let Node { cx, requests, .. } = node;
+    let replica = &cx.replica;
     Stats {
         schema: 1,
         engine: EngineReport { stats: node.engine_stats(), space: replica.used_space() },
@@ -169,8 +178,8 @@ pub(super) fn stats(node: &Node, now: Nanos) -> Stats<EngineReport> {
         log: Some(replica.log().stats()),
         tally: Some(replica.tally().counts),
         recent: Some(replica.tally().recent(now)),
-        stages: Stage::ALL.map(histogram).into(),
-        events: events.iter().map(|event| serde_json::json!(event)).collect(),
+        stages: [].into(),
+        events: Vec::new(),
     }
 }
 

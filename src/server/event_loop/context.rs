@@ -254,7 +254,7 @@ impl Context {
         }
         self.peers.metrics(self.now, self.service.node(), &mut out);
         let node = self.service.node();
-        let (status, stats) = (node.status(self.now), node.stats(self.now));
+        let (status, stats) = (node.status(self.now), node.counters(self.now));
         node_metrics(&mut out, node, &status, &stats);
         etcd::add_node(&mut out, node, &status, &stats, self.etcd.settings.version);
         process_metrics(&mut out, self.started, &*self.system);
