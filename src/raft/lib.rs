@@ -215,6 +215,7 @@ pub use beachdb_base::raft_message as message;
 pub use log::{DurableGroup, LogOutcome, LogStats, LogView, ReadEntries, take_entries};
 pub use message::{Entry, Message, ReadId};
 pub use progress::ProgressState;
+pub use replication::fits_uncommitted;
 pub use status::{FollowerStatus, RaftStatus};
 pub use trace::Trace;
 pub use types::{HardState, IoId, Persist};

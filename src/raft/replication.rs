@@ -83,14 +83,21 @@ pub(super) struct Uncommitted {
     bytes: usize,
 }
 
+/// Whether `more` bytes may join the `waiting` uncommitted ones, under the limit `max`. While
+/// almost nothing waits, any size fits: a small entry must not keep out one that exceeds the limit.
+#[must_use]
+pub const fn fits_uncommitted(waiting: usize, more: usize, max: usize) -> bool {
+    waiting <= max / 1024 || waiting.saturating_add(more) <= max
+}
+
 impl Uncommitted {
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Checks that `more` bytes fit within `max`. A single group always fits, however large it is.
+    /// Checks that `more` bytes fit within `max`.
     pub fn admit(&self, more: usize, max: usize) -> Result<(), ProposeError> {
-        if self.bytes > 0 && self.bytes.saturating_add(more) > max {
+        if !fits_uncommitted(self.bytes, more, max) {
             return Err(ProposeError::TooManyUncommitted { bytes: self.bytes, max });
         }
         Ok(())
@@ -906,6 +913,8 @@ mod tests {
         assert_eq!(uncommitted.admit(2, 10), Ok(()));
         let error = ProposeError::TooManyUncommitted { bytes: 8, max: 10 };
         assert_eq!(uncommitted.admit(3, 10), Err(error));
+        assert_eq!(uncommitted.admit(1 << 20, 8 << 10), Ok(()), "almost nothing waits");
+        assert!(uncommitted.admit(1 << 20, 7 << 10).is_err());
         uncommitted.committed(LogIndex(2));
         assert_eq!(uncommitted.bytes(), 8);
         uncommitted.committed(LogIndex(3));

@@ -397,6 +397,20 @@ fn leader_refuses_one_batch_of_a_proposal_and_appends_the_others() {
 }
 
 #[test]
+fn tiny_uncommitted_write_does_not_keep_out_one_above_the_limit() {
+    let (mut cluster, leader, follower) = three(|c| c.raft.max_uncommitted_bytes = 100_000);
+    let before = cluster.seq(leader);
+    cluster.intercept(|m| matches!(m.body, Body::AppendReply(_)));
+    let tiny = cluster.send_put(leader, "tiny", "1");
+    let large = cluster.begin_write(follower, 1, &put_batch("a", &"x".repeat(100_001)));
+    cluster.settle();
+    assert!(cluster.node(leader).raft().uncommitted_bytes() > 100_001);
+    cluster.intercept(nothing);
+    written(cluster.answer(leader, tiny));
+    assert_eq!(written(cluster.answer(follower, large)), before + 2);
+}
+
+#[test]
 fn leader_appends_only_what_a_client_may_write() {
     let (mut cluster, leader, follower) = three(|_| {});
     let term = cluster.node(leader).raft().term();

@@ -114,7 +114,7 @@ fn check_uncommitted(
     let NodeConfig { raft, request_memory, .. } = cx.replica.config();
     let max = raft.max_uncommitted_bytes.min(request_memory.uncommitted_bytes());
     let max = cx.admission.part_of(max, user);
-    if waiting == 0 || waiting + batch.as_bytes().len() <= max {
+    if beachdb_raft::fits_uncommitted(waiting, batch.as_bytes().len(), max) {
         return Ok(());
     }
     let message = format!("{waiting} bytes wait to be committed, and the limit is {max}");
