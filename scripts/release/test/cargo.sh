@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # cargo.sh: installs BeachDB with cargo, and stores a key with the installed programs. Each run compiles everything.
 #
-#   bash scripts/release/test/cargo.sh git       from the URL of this repository, so from its last commit
+#   bash scripts/release/test/cargo.sh git       from the URL of this repository, so from its last commit; also runs a load
 #   bash scripts/release/test/cargo.sh crates    from the files of `cargo package`, with a directory in place of crates.io
 #
 # The builds use the dev profile, because these tests look for missing files and dependencies. The other tests run optimized programs.
@@ -36,9 +36,14 @@ install_crates() {
 }
 
 store_a_key() {
+  local report
   launch beachd.log installed/bin/beachd
   wait_for "the node" is_listening 127.0.0.1:7400
   installed/bin/beachctl --timeout 30s put a b
+  if [ -x installed/bin/beach-loadgen ]; then
+    report=$(installed/bin/beach-loadgen --duration 3s --no-probe) || true # a busy machine makes the figures INVALID
+    [[ $report = *throughput\ [1-9]*errors\ 0:* ]] || fail_with_logs "the load failed: $report"
+  fi
   [ "$(installed/bin/beachctl get a)" = b ] || fail_with_logs "the key is missing"
 }
 export -f store_a_key

@@ -19,6 +19,7 @@ new_machine "with systemd, one command leads to a put"
 boot
 must "$INSTALL"
 must 'beachctl put a b'
+expect '*throughput [1-9]*errors 0:*' 'beach-loadgen --duration 3s --no-probe || true' # a busy machine makes the figures INVALID
 expect '' 'dpkg --verify beachdb'
 expect '' 'systemd-analyze verify --man=no /usr/lib/systemd/system/beachd*'
 expect beachdb "stat -c %U /proc/\$($MAIN_PID)"
