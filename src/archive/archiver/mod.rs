@@ -184,7 +184,7 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// Continues after the folder's last intact piece, or else its last base. A missing folder is
+    /// Continues after the folder's last intact piece, or else its first base. A missing folder is
     /// created.
     pub fn open(
         folder: Folder,
@@ -236,21 +236,21 @@ impl Archiver {
         }
     }
 
-    /// Moves the tail to the folder's last intact piece. A later base comes second, and only if
-    /// `may_skip`, because the members may still have the entries between the two. Returns whether
-    /// the tail has advanced.
+    /// Moves the tail to the folder's last intact piece, or else to the next base if `may_skip`.
+    /// It skips as little as possible, because the members may still have the entries before a
+    /// later base. Returns whether the tail has advanced.
     fn resume(&self, may_skip: bool) -> Result<bool, ArchiveError> {
         let listing = self.folder.list()?;
         let piece = listing.pieces().rev().find_map(|name| self.end_of(name).ok());
-        let base = listing.bases().rev().find_map(|name| self.end_of(name).ok());
+        let bases: Vec<Tail> = listing.bases().filter_map(|name| self.end_of(name).ok()).collect();
 
         let mut progress = self.progress();
-        let is_ahead = |end: &Tail| progress.tail.is_none_or(|tail| tail.index < end.index);
-        let mut ends = piece.into_iter().chain(base.filter(|_| may_skip));
-        let Some(end) = ends.find(is_ahead) else { return Ok(false) };
+        let is_ahead = |end: &&Tail| progress.tail.is_none_or(|tail| tail.index < end.index);
+        let mut ends = piece.iter().chain(bases.iter().filter(|_| may_skip));
+        let Some(&end) = ends.find(is_ahead) else { return Ok(false) };
         progress.advance(end);
         progress.is_unproven =
-            end.content.is_none() || base.is_some_and(|base| base.index > end.index);
+            end.content.is_none() || bases.last().is_some_and(|base| base.index > end.index);
         progress.unbroken_after = listing.unbroken_after(end.index);
         listing.0.keys().for_each(|name| progress.add_file(*name));
         Ok(true)

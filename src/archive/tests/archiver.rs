@@ -142,6 +142,19 @@ fn restart_between_a_base_and_its_pieces_leaves_no_gap() {
 }
 
 #[test]
+fn restart_between_two_bases_and_the_first_piece_leaves_no_gap() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.write(4);
+    cluster.skip_hours(25);
+    cluster.report(&process.members, process.archiver.report());
+    finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+    assert_eq!(cluster.files(), [base(1), base(5)]);
+    assert_eq!(cluster.seconds(&cluster.open(None, None), 7), []);
+    assert_eq!(cluster.chains(), [(1, 5)]);
+}
+
+#[test]
 fn restart_skips_to_a_base_only_when_the_gap_is_certain() {
     let mut cluster = base_ahead_of_its_pieces();
     cluster.release_logs();
