@@ -241,7 +241,7 @@ impl Flush {
             // and allows the removal of sstables.
             Stage::Waiting(_, None) if !cx.versions.has_manifest() => self.write_empty_edit(cx),
             Stage::Waiting(_, None) => {
-                cx.memtables.extend_oldest(cx.versions.durable(), &cx.jobs);
+                cx.memtables.extend_oldest(cx.versions.durable(), cx.range_deletes.all(), &cx.jobs);
                 if !self.start(cx) {
                     cx.read_only = None;
                 }

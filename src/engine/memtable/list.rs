@@ -23,7 +23,7 @@ use crate::jobs::Jobs;
 use crate::manifest::edit::{RangeDelete, VersionEdit};
 use crate::manifest::state::State;
 use crate::memtable::Memtable;
-use crate::range_delete::LiveRangeDeletes;
+use crate::range_delete::{LiveRangeDeletes, RangeDeletes};
 use crate::read::changes;
 use crate::{Applied, EngineStats, FrozenSize};
 use beachdb_base::batch::{BatchRef, Op, Tombstones};
@@ -380,15 +380,18 @@ impl MemtableList {
     /// Moves later memtables into the oldest frozen one, whose flush has failed. The next attempt
     /// can then omit the values that they have deleted. A memtable with much live data stays apart,
     /// because the oldest may fit only without it. Does nothing while a reader holds the oldest.
-    pub fn extend_oldest(&mut self, flushed: &State, jobs: &Jobs) {
+    pub fn extend_oldest(&mut self, flushed: &State, deletes: &RangeDeletes, jobs: &Jobs) {
         let most_bytes = self.max_bytes.saturating_mul(2).min(MAX_EXTENDED_BYTES);
         loop {
-            let next = self.frozen.get(1).map_or(&self.active, |next| &next.memtable);
+            let frozen = self.frozen.iter().skip(1).map(|frozen| &*frozen.memtable);
+            let mut later = frozen.chain([&self.active]);
+            let next = later.next().expect("the active memtable comes last");
+            let later: Vec<_> = later.collect();
             let has_room = |Frozen { memtable: oldest, .. }: &Frozen| {
                 Arc::strong_count(oldest) == 1
                     && oldest.memory_bytes() + next.memory_bytes() <= most_bytes
                     && next.len() <= MAX_EXTENSION_ENTRIES
-                    && next.live_bytes() <= oldest.payload_bytes() / 8
+                    && next.live_bytes(deletes, &later) <= oldest.payload_bytes() / 8
             };
             if !self.frozen.front().is_some_and(has_room) {
                 return;

@@ -33,6 +33,7 @@ pub(crate) mod list;
 mod tree;
 
 use crate::manifest::edit::RangeDelete;
+use crate::range_delete::RangeDeletes;
 use arena::Arena;
 pub use arena::EntryRef;
 use beachdb_base::SequenceNumber;
@@ -116,12 +117,17 @@ impl Memtable {
         self.tree.replace(cursor, loc);
     }
 
-    /// The bytes of the newest value of each key.
-    pub(crate) fn live_bytes(&self) -> usize {
-        let (mut iter, mut bytes) = (MemIter::new(self), 0);
+    /// The bytes of each key and its newest value, unless the key is deleted: here, by one of
+    /// `deletes`, or in one of the `later` memtables.
+    pub(crate) fn live_bytes(&self, deletes: &RangeDeletes, later: &[&Self]) -> usize {
+        let is_delete = |entry: EntryRef<'_>| entry.trailer as u8 == ValueKind::Delete as u8;
+        let (mut iter, mut bytes, now) = (MemIter::new(self), 0, SequenceNumber::MAX);
         iter.seek_to_first();
         while let Some(entry) = iter.entry() {
-            bytes += entry.value.len();
+            let is_deleted = is_delete(entry)
+                || deletes.covering(entry.key, now).0 > entry.trailer >> 8
+                || later.iter().any(|it| it.newest(entry.key, now).is_some_and(is_delete));
+            bytes += if is_deleted { 0 } else { entry.key.len() + entry.value.len() };
             iter.next_key();
         }
         bytes

@@ -164,16 +164,37 @@ fn a_flush_without_space_includes_later_deletes() {
 
 #[test]
 fn a_flush_without_space_includes_later_puts_only_if_they_are_deleted() {
-    for (is_deleted, flushed) in [(false, 1), (true, 3)] {
+    type Writes = fn(&mut Rig);
+    let cases: [(Writes, u64); 6] = [
+        (|rig| _ = rig.write(&[("c", None)]), 1),
+        (|rig| _ = rig.write(&[("b", None)]), 3),
+        (|rig| _ = rig.delete_range("c", "d"), 1),
+        (|rig| _ = rig.delete_range("b", "c"), 3),
+        (
+            |rig| {
+                rig.engine.freeze();
+                rig.write(&[("b", None)]);
+            },
+            3,
+        ),
+        (
+            |rig| {
+                rig.delete_range("b", "c");
+                rig.write(&[(&"b".repeat(2_000), Some(""))]);
+            },
+            1,
+        ),
+    ];
+    for (number, (later_writes, flushed)) in cases.into_iter().enumerate() {
         let (mut rig, value) = (Rig::new(1), "v".repeat(10_000));
         rig.write(&[("a", Some(&value))]);
         rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes()));
         assert_eq!(rig.flush(), []);
         rig.write(&[("b", Some(&value))]);
-        rig.write(&[(if is_deleted { "b" } else { "c" }, None)]);
+        later_writes(&mut rig);
         rig.sim.disk.set_capacity(None);
         rig.pass_time(RETRY_NS);
-        assert_eq!(rig.settle(), [LogIndex(flushed)]);
+        assert_eq!(rig.settle(), [LogIndex(flushed)], "case {number}");
     }
 }
 

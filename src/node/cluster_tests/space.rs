@@ -206,6 +206,25 @@ fn paged_read_never_fills_a_disk_for_good() {
 /// Guarantee: F2
 #[test]
 fn deletes_free_a_memtable_that_the_disk_cannot_take() {
+    delete_what_the_disk_cannot_take(None, |cluster, node, keys| {
+        keys.iter().for_each(|key| _ = cluster.send_delete(node, key));
+    });
+}
+
+#[test]
+fn range_delete_frees_two_memtables_that_the_disk_cannot_take() {
+    delete_what_the_disk_cannot_take(Some("key-5"), |cluster, node, _| {
+        let mut batch = WriteBatch::new();
+        batch.delete_range(b"key-", b"key.").unwrap();
+        cluster.send_batch(node, &batch);
+    });
+}
+
+/// The key `second` begins a second memtable.
+fn delete_what_the_disk_cannot_take(
+    second: Option<&str>,
+    delete: impl Fn(&mut Cluster, u64, &[String]),
+) {
     let (mut cluster, node) = Cluster::with_leader(1, |config| {
         with_reserve(config);
         config.memtable_bytes = 4 << 20;
@@ -215,19 +234,22 @@ fn deletes_free_a_memtable_that_the_disk_cannot_take() {
     cluster.driver(node).node.machine_mut().freeze();
     cluster.settle();
     let keys = Vec::from_iter((0..8).map(|n| format!("key-{n}")));
+    cluster.hold(node, Lane::Flush, true);
     for key in &keys {
+        if second == Some(key) {
+            cluster.driver(node).node.machine_mut().freeze();
+        }
         let word = |n: u32| beachdb_base::hash::key_hash(format!("{key}{n}").as_bytes());
         let value = String::from_iter((0..20_000).map(|n| format!("{:x}", word(n))));
         cluster.put(node, key, &value);
     }
     cluster.shrink_disk(node, 64 << 10);
+    cluster.hold(node, Lane::Flush, false);
     let cannot_flush = |c: &Cluster| c.node(node).machine().read_only_reason().is_some();
     cluster.pass(20_000);
     assert!(cannot_flush(&cluster));
 
-    for key in &keys {
-        cluster.send_delete(node, key);
-    }
+    delete(&mut cluster, node, &keys);
     cluster.run_until(30_000, |c| !cannot_flush(c));
     cluster.restart(node);
     cluster.elect();
