@@ -153,7 +153,7 @@ impl StageStats {
         // `count_between` is several times as fast as an iterator of the histogram.
         let count_up_to = |&end: &u64| {
             let high = end.min(histogram.max());
-            let count = histogram.count_between(low, high);
+            let count = if low <= high { histogram.count_between(low, high) } else { 0 };
             low = low.max(histogram.next_non_equivalent(high));
             count
         };
@@ -220,6 +220,8 @@ mod tests {
         assert_eq!(stats.split(Stage::Sync, &[5_000, 5_001, 1 << 40, 1 << 41]), [4, 0, 2, 0, 0]);
         stats.record(Stage::Apply, 5_000);
         assert_eq!(stats.split(Stage::Apply, &[10, 100, 9_000, 10_000]), [0, 0, 1, 0, 0]);
+        stats.record(Stage::Apply, u64::from(u32::MAX) << 8);
+        assert_eq!(stats.split(Stage::Apply, &[1 << 40, 1 << 41]), [2, 0, 0]);
         assert_eq!(stats.sum_ns(Stage::Sync), 59_000_710_501);
     }
 

@@ -34,7 +34,7 @@ pub struct Parameters {
     pub max_inflight_bytes: usize,
     /// Most payload bytes in one append (one entry may exceed it alone).
     pub max_append_bytes: usize,
-    /// Most payload bytes above the commit index; more are refused at propose.
+    /// Most payload bytes above the commit index; [`crate::fits_uncommitted`] has the rule.
     pub max_uncommitted_bytes: usize,
     /// Enables read leases, which let a leader answer reads without a round. The value is the
     /// largest drift between two clocks, in parts per million. With `None`, the default, every read

@@ -145,11 +145,11 @@
 //! - No input from a peer causes a panic: [`Message::check`] refuses numbers that could overflow.
 //!
 //! # Bounds
-//! Uncommitted bytes are limited by [`Parameters::max_uncommitted_bytes`]; further proposals are
-//! refused, not queued. Each follower has a window of appends and bytes in flight. With two rounds
-//! of reads in flight, the next one waits for a reply or a short pause. Only one transfer and one
-//! membership change run at a time. Persists in flight are bounded by what the driver proposes, and
-//! by the window of the leader that sends the appends.
+//! Uncommitted bytes are limited by [`Parameters::max_uncommitted_bytes`]. A proposal that does not
+//! [fit](fits_uncommitted) is refused, not queued. Each follower has a window of appends and bytes
+//! in flight. With two rounds of reads in flight, the next one waits for a reply or a short pause.
+//! Only one transfer and one membership change run at a time. Persists in flight are bounded by
+//! what the driver proposes, and by the window of the leader that sends the appends.
 //!
 //! # Deliberate divergences
 //! - *A leader sends before its own sync* (thesis 10.2.1) and counts itself when it is done.
