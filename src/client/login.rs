@@ -104,7 +104,8 @@ fn token(bytes: &[u8]) -> Result<Token, String> {
     Token::parse(text).ok_or_else(|| {
         let found = text.trim().chars().find(|c| !c.is_ascii_graphic());
         match found.map(show_character) {
-            Some(found) => format!("the token contains {found}"),
+            Some(_) if text.trim().contains('\n') => "the file has several lines".to_owned(),
+            Some(found) => format!("the token contains {}", found.trim_end_matches(',')),
             None if text.trim().is_empty() => "the file has no token".to_owned(),
             None => "the text is too long for a token".to_owned(),
         }
@@ -130,7 +131,7 @@ mod tests {
     fn a_file_without_a_token_names_the_cause_and_not_its_text() {
         for (bytes, why) in [
             (&b"\n\r\n"[..], "no token"),
-            (b"secret\nother\n", "U+000A"),
+            (b"secret\nother\n", "several lines"),
             (b"s\0e\0c\0r\0", "without a byte-order mark"),
             ("\u{201c}secret\u{201d}".as_bytes(), "U+201C"),
             (b"\xff\xfe\xff", "not valid UTF-16"),

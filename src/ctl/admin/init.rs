@@ -39,10 +39,11 @@ pub(crate) fn run(session: &Session, args: &Init) -> Result<(), Failure> {
     nodes.check(&replies).map_err(|why| Failure::Failed(format!("{why}; nothing was changed")))?;
 
     let is_new = replies[0].is_free;
+    let needs_admin = nodes.tls.is_some() || replies.iter().any(|reply| reply.requires_login);
+    let admin = args.admin.as_deref().or(needs_admin.then_some(DEFAULT_ADMIN)).filter(|_| is_new);
+    let has_token = admin.is_some() && !replies.iter().all(|reply| reply.has_certificate_logins);
     if is_new {
-        let needs_admin = nodes.tls.is_some() || replies.iter().any(|reply| reply.requires_login);
-        let name = args.admin.as_deref().or(needs_admin.then_some(DEFAULT_ADMIN));
-        nodes.found(name.map(|name| first_admin(session.out, name, &replies)).transpose()?)?;
+        nodes.found(admin.map(|name| first_admin(session.out, name, has_token)).transpose()?)?;
     }
 
     let replies = nodes.wait_until(|reply| {
@@ -54,16 +55,21 @@ pub(crate) fn run(session: &Session, args: &Init) -> Result<(), Failure> {
     let (uid, members) = (ClusterUid(replies[0].uid).to_string(), replies.len());
     let verb = if is_new { "is formed" } else { "already existed" };
     let document = json!({"uid": uid, "members": members, "founded": is_new});
-    Ok(session.out.line(&format!("OK cluster {uid} {verb}; voters: {members}"), &document)?)
+    let text = format!("OK cluster {uid} {verb}; voters: {members}");
+    if has_token && !session.out.json {
+        // A redirected stdout is then a valid token file.
+        eprintln!("{text}");
+        return Ok(());
+    }
+    Ok(session.out.line(&text, &document)?)
 }
 
 /// A token is printed before the founding, because the command may not survive until its end.
-fn first_admin(out: Output, name: &str, replies: &[SurveyReply]) -> Result<Vec<u8>, Failure> {
+fn first_admin(out: Output, name: &str, has_token: bool) -> Result<Vec<u8>, Failure> {
     check_login_name(name)?;
     let (token, verifier) = new_token();
     let mut user =
         User { name: name.into(), admin: true, token: None, certificate: None, grants: [].into() };
-    let has_token = !replies.iter().all(|reply| reply.has_certificate_logins);
     if has_token {
         user.token = Some(verifier);
     } else {

@@ -114,8 +114,8 @@ fn first_admin_gets_a_token_without_client_certificates() {
 
     let refused = run(dir.path(), &format!("beachctl init 2={peer}")).unwrap_err();
     assert!(refused.contains("has --node-id 1"), "{refused}");
-    let printed = run(dir.path(), &format!("beachctl init 1={peer}")).unwrap();
-    std::fs::write(dir.path().join("token"), printed.lines().next().unwrap()).unwrap();
+    let said = run(dir.path(), &format!("beachctl init 1={peer} 2>&1 > token")).unwrap();
+    assert!(said.contains("is formed"), "{said}");
     let put = format!("beachctl --endpoints {client} put k v");
     assert!(run(dir.path(), &put).unwrap_err().contains("requires authentication"));
     run(dir.path(), &format!("{put} --user admin --token-file token")).unwrap();
