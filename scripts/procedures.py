@@ -41,7 +41,7 @@ NOT_RUN = [
     (OPERATIONS["Free space on a full disk"], "", "it needs a full disk"),
     (RECOVERY["Restore several regions"], "", "several regions"),
     (TROUBLESHOOTING["A log that was cut short"], "", "a single node"),
-    (SECURITY["Certificates"], "", "a single node"),
+    (SECURITY["Certificates"], "beachd --tls-cert", "a single node"),
     (UPGRADING["Upgrade a cluster"], "apt install", "scripts/release/test.sh upgrades the package"),
     (MOVING["One node"], "", "a single node"),
     (MOVING["Kubernetes with kubeadm"], "", "scripts/compat/kubeadm.sh runs kubeadm"),

@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_hours(24);
+/// The start of a CA's name. A suffix from its key lets a node tell two CAs' revocation lists apart.
 const AUTHORITY_NAME: &str = "BeachDB CA";
 /// The lifetime of a CA, and of a self-signed certificate.
 const LONG_DAYS: u32 = 20 * 365;
@@ -54,44 +55,45 @@ fn params(
     Ok(params)
 }
 
-fn authority_params(now: Duration) -> Result<CertificateParams, String> {
-    let mut params = params(AUTHORITY_NAME, &[], now, LONG_DAYS)?;
+fn authority_params(name: &str, now: Duration) -> Result<CertificateParams, String> {
+    let mut params = params(name, &[], now, LONG_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
 }
 
-fn sign_with_own_key(params: &CertificateParams) -> Result<Issued, String> {
-    let key = new_key()?;
-    Ok(Issued { cert: params.self_signed(&key).map_err(failed)?.pem(), key: key.serialize_pem() })
+fn sign_with_own_key(params: &CertificateParams, key: &KeyPair) -> Result<Issued, String> {
+    Ok(Issued { cert: params.self_signed(key).map_err(failed)?.pem(), key: key.serialize_pem() })
 }
 
 /// A certificate without a CA. It omits the hosts that no certificate can contain.
 pub fn self_signed(hosts: &[&str], now: Duration) -> Result<Issued, String> {
     let hosts: Vec<_> = hosts.iter().copied().filter(|it| crate::server_name(it).is_ok()).collect();
-    sign_with_own_key(&params("BeachDB", &hosts, now, LONG_DAYS)?)
+    sign_with_own_key(&params("BeachDB", &hosts, now, LONG_DAYS)?, &new_key()?)
 }
 
 impl Authority {
     /// The files of a new CA.
     pub fn create(now: Duration) -> Result<Issued, String> {
-        sign_with_own_key(&authority_params(now)?)
+        let key = new_key()?;
+        let suffix = u32::from_be_bytes(*key.public_key_raw().last_chunk().expect("65 bytes"));
+        sign_with_own_key(&authority_params(&format!("{AUTHORITY_NAME} {suffix:08x}"), now)?, &key)
     }
 
     /// Takes the files of [`Authority::create`].
     pub fn open(files: &Issued) -> Result<Self, String> {
         let cert =
             CertificateDer::from_pem_slice(files.cert.as_bytes()).map_err(|e| e.to_string())?;
-        if names::common(&cert).as_deref() != Some(AUTHORITY_NAME) {
+        let Some(name) = names::common(&cert).filter(|it| it.starts_with(AUTHORITY_NAME)) else {
             return Err("another program has created this CA, so use that program".into());
-        }
+        };
 
         let key = KeyPair::from_pem(&files.key).map_err(|e| format!("its key is invalid: {e}"))?;
         let public = key.public_key_raw();
         if !cert.windows(public.len()).any(|part| part == public) {
             return Err("the key belongs to a different CA".into());
         }
-        Ok(Self(Issuer::new(authority_params(Duration::ZERO)?, key)))
+        Ok(Self(Issuer::new(authority_params(&name, Duration::ZERO)?, key)))
     }
 
     /// A certificate for both ports of the node with these hosts. There must be at least one.
@@ -129,9 +131,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_ca_has_its_own_name() {
+        let name = || {
+            let files = Authority::create(DAY).unwrap();
+            Authority::open(&files).unwrap();
+            names::common(&CertificateDer::from_pem_slice(files.cert.as_bytes()).unwrap()).unwrap()
+        };
+        assert_ne!(name(), name());
+    }
+
+    #[test]
     fn new_keys_are_p256_even_under_a_p384_ca() {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
-        let cert = authority_params(DAY).unwrap().self_signed(&key).unwrap().pem();
+        let cert = authority_params(AUTHORITY_NAME, DAY).unwrap().self_signed(&key).unwrap().pem();
         let ca = Authority::open(&Issued { cert, key: key.serialize_pem() }).unwrap();
 
         for issued in [

@@ -25,12 +25,9 @@ def renew_certificates(cluster: Cluster) -> None:
 def publish_revocations(cluster: Cluster, *certificates: str) -> None:
     """Gives each node a new list, which has only these certificates."""
     admin = cluster.admin
-    (admin.home / "ca.conf").write_text("[ca]\ndefault_ca = own\n[own]\ndatabase = index\ncrlnumber = number\ndefault_md = sha256\ndefault_crl_days = 1\n")
-    ca = "openssl ca -config ca.conf -cert certs/ca.pem -keyfile certs/ca.key"
-    admin.must(": > index; [ -e number ] || echo 01 > number")
-    for certificate in certificates:
-        admin.must(f"{ca} -revoke {certificate}")
-    admin.must(f"{ca} -gencrl -out certs/crl.pem")
+    *prepare, revoke, publish = SECURITY["Certificates"].block("-gencrl").splitlines()
+    revocations = [replace(revoke, {"certs/app.pem": certificate}) for certificate in certificates]
+    admin.must("\n".join(["rm -f certs/revoked", *prepare, *revocations, publish]))
     for node in cluster.nodes:
         shutil.copy(admin.home / "certs/crl.pem", node.root / "etc/beachd")
 
