@@ -120,9 +120,16 @@ fn missing_piece_needs_the_operators_consent() {
         revision
     });
     let dir = archiver.stop();
+    let lost_entries = || {
+        let ran = beachd(&["verify", &dir], b"");
+        ran.fails(1, "no intact piece has the entries");
+        ran.stderr.lines().find(|line| line.contains("no intact piece")).unwrap().to_owned()
+    };
+    pieces[1].iter().for_each(|piece| fs::write(piece, "damaged").unwrap());
+    let while_damaged = lost_entries();
     pieces[1].iter().for_each(|piece| fs::remove_file(piece).unwrap());
+    assert_eq!(lost_entries(), while_damaged);
 
-    beachd(&["verify", &dir], b"").fails(1, "no intact piece has the entries");
     let never = source.scratch().join("never");
     let args = ["restore", "--no-start", "--from", &dir, "--data-dir", text(&never)];
     beachd(&args, b"").fails(1, &format!("accept the loss with --at {}", revisions[0]));
@@ -132,6 +139,15 @@ fn missing_piece_needs_the_operators_consent() {
     let mut new = client(&restored.listen);
     assert_eq!(new.get(b"tide").unwrap().unwrap().value, "1");
     assert!(new.put(b"tide", b"4").unwrap().last_seq > revisions[2]);
+}
+
+#[test]
+fn empty_directory_is_not_taken_for_a_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let (empty, never) = (text(dir.path()), dir.path().join("never"));
+    beachd(&["verify", empty], b"").fails(1, "or an archive");
+    let args = ["restore", "--cluster-id", "new", "--from", empty, "--data-dir", text(&never)];
+    beachd(&args, b"").fails(2, "is an empty directory");
 }
 
 #[test]

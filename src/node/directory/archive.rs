@@ -85,9 +85,10 @@ impl<'a> ArchiveSource<'a> {
         // that a file was lost.
         for (at, chain) in chains.iter().enumerate() {
             let next_base = chains.get(at + 1).map(|next| next.base.position.index);
+            let later = names.iter().filter(|it| it.first() > chain.end.index);
             let first =
-                names.iter().filter(|name| name.last > chain.end.index).map(|it| it.first());
-            let first = first.filter(|first| *first > chain.end.index).min();
+                later.filter(|it| it.last > chain.end.index && self.archive.is_intact(**it));
+            let first = first.map(|it| it.first()).min();
             if let Some(first) = first.filter(|first| next_base.is_none_or(|base| *first <= base)) {
                 faults.push(format!(
                     "no intact piece has the entries {} to {}",

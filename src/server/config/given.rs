@@ -197,9 +197,11 @@ impl Given {
         }
         if let Some(from) = self.restore_from.as_ref().filter(|_| purpose != Purpose::Run) {
             let lacks_name = !settings.is_given(&CLUSTER_ID);
-            if lacks_name && !is_file(disk, from) && !beachdb_archive::chain::is_archive(disk, from)
-            {
+            let is_empty = disk.list(from).is_ok_and(|entries| entries.is_empty());
+            let is_named = is_file(disk, from) || beachdb_archive::chain::is_archive(disk, from);
+            if is_empty || (lacks_name && !is_named) {
                 let problem = match disk.exists(from) {
+                    _ if is_empty => "is an empty directory; correct --from",
                     Ok(false) => "does not exist; correct --from",
                     _ => {
                         "is neither a file nor an archive, and the restore of a checkpoint needs --cluster-id NAME"
