@@ -148,6 +148,7 @@ fn refused(alert: Alert) -> String {
         | Alert::CertificateRevoked
         | Alert::CertificateUnknown
         | Alert::AccessDenied => "the other side does not accept the certificate it received",
+        Alert::CloseNotify => "the other side has closed the connection",
         Alert::ProtocolVersion => {
             "the other side does not speak TLS here, or does not support TLS 1.3"
         }

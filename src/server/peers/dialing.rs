@@ -74,6 +74,8 @@ const INTRODUCTION_NS: u64 = 5_000_000_000;
 
 /// How often an introduction is repeated if its connection was opened and then closed.
 const INTRODUCTION_RETRIES: u32 = 4;
+/// This reason for the end of a connection is the node's own decision, and no fault.
+const NOT_NEEDED: &str = "the connection is no longer needed";
 
 /// What a connection is dialed for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -440,7 +442,7 @@ impl Peers {
         for lane in Lane::ALL {
             if let Some(token) = self.peers.get(&node).and_then(|peer| peer.slot(lane).dial.token())
             {
-                self.close(now, token, "the connection is no longer needed");
+                self.close(now, token, NOT_NEEDED);
             }
         }
         self.peers.remove(&node);
@@ -924,8 +926,10 @@ impl Peers {
             log_once!(warn, self, now, "{line}");
             self.happened.push(Happened::Event(Event::PeerUnreachable(replica)));
         } else if !self.dial_next(now, purpose) {
-            let line = cannot_reach(node, &address, why);
-            log_once!(warn, self, now, "{line}");
+            if why != NOT_NEEDED {
+                let line = cannot_reach(node, &address, why);
+                log_once!(warn, self, now, "{line}");
+            }
             if lane == Lane::Raft {
                 let others = self.other_addresses(node);
                 if let Some(peer) = self.peers.get_mut(&node) {
