@@ -402,7 +402,7 @@ fn tiny_uncommitted_write_does_not_keep_out_one_above_the_limit() {
     let before = cluster.seq(leader);
     cluster.intercept(|m| matches!(m.body, Body::AppendReply(_)));
     let tiny = cluster.send_put(leader, "tiny", "1");
-    let large = cluster.begin_write(follower, 1, &put_batch("a", &"x".repeat(100_001)));
+    let large = cluster.begin_write(follower, 1, &put_batch("a", "x".repeat(100_001)));
     cluster.settle();
     assert!(cluster.node(leader).raft().uncommitted_bytes() > 100_001);
     cluster.intercept(nothing);
