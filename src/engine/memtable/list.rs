@@ -378,25 +378,25 @@ impl MemtableList {
     }
 
     /// Moves later memtables into the oldest frozen one, whose flush has failed. The next attempt
-    /// can then omit the values that they have deleted. A memtable with much live data stays apart,
-    /// because the oldest may fit only without it. Does nothing while a reader holds the oldest.
+    /// can then omit the values that they have deleted. Memtables with much live data stay apart,
+    /// because the oldest may fit only without them. Does nothing while a reader holds the oldest.
     pub fn extend_oldest(&mut self, flushed: &State, deletes: &RangeDeletes, jobs: &Jobs) {
+        let Some(Frozen { memtable: oldest, .. }) = self.frozen.front() else { return };
+        let frozen = self.frozen.iter().skip(1).map(|it| (&*it.memtable, it.last_seq));
+        let (later, ends): (Vec<_>, Vec<_>) = frozen.chain([(&self.active, self.last_seq)]).unzip();
         let most_bytes = self.max_bytes.saturating_mul(2).min(MAX_EXTENDED_BYTES);
-        loop {
-            let frozen = self.frozen.iter().skip(1).map(|frozen| &*frozen.memtable);
-            let mut later = frozen.chain([&self.active]);
-            let next = later.next().expect("the active memtable comes last");
-            let later: Vec<_> = later.collect();
-            let has_room = |Frozen { memtable: oldest, .. }: &Frozen| {
-                Arc::strong_count(oldest) == 1
-                    && oldest.memory_bytes() + next.memory_bytes() <= most_bytes
-                    && next.len() <= MAX_EXTENSION_ENTRIES
-                    && next.live_bytes(deletes, &later) <= oldest.payload_bytes() / 8
-            };
-            if !self.frozen.front().is_some_and(has_room) {
-                return;
-            }
 
+        // A delete counts only if its own memtable moves, too.
+        let may_move = |&count: &usize| {
+            let (run, end) = (&later[..count], ends[count - 1]);
+            let bytes: usize = run.iter().map(|it| it.memory_bytes()).sum();
+            let mut live = (0..count).flat_map(|n| run[n].live_sizes(&run[n + 1..], deletes, end));
+            Arc::strong_count(oldest) == 1
+                && oldest.memory_bytes() + bytes <= most_bytes
+                && run.iter().all(|it| it.len() <= MAX_EXTENSION_ENTRIES)
+                && live.try_fold(oldest.payload_bytes() / 8, usize::checked_sub).is_some()
+        };
+        for _ in 0..(1..=later.len()).rfind(may_move).unwrap_or(0) {
             if self.frozen.len() == 1 {
                 self.freeze(flushed);
             }

@@ -117,20 +117,26 @@ impl Memtable {
         self.tree.replace(cursor, loc);
     }
 
-    /// The bytes of each key and its newest value, unless the key is deleted: here, by one of
-    /// `deletes`, or in one of the `later` memtables.
-    pub(crate) fn live_bytes(&self, deletes: &RangeDeletes, later: &[&Self]) -> usize {
+    /// The bytes of each key with its newest value. They are 0 if the key is deleted: here, in one
+    /// of the `later` memtables, or by one of `deletes` up to `at`.
+    pub(crate) fn live_sizes(
+        &self,
+        later: &[&Self],
+        deletes: &RangeDeletes,
+        at: SequenceNumber,
+    ) -> impl Iterator<Item = usize> {
         let is_delete = |entry: EntryRef<'_>| entry.trailer as u8 == ValueKind::Delete as u8;
-        let (mut iter, mut bytes, now) = (MemIter::new(self), 0, SequenceNumber::MAX);
+        let mut iter = MemIter::new(self);
         iter.seek_to_first();
-        while let Some(entry) = iter.entry() {
+        std::iter::from_fn(move || {
+            let entry = iter.entry()?;
             let is_deleted = is_delete(entry)
-                || deletes.covering(entry.key, now).0 > entry.trailer >> 8
-                || later.iter().any(|it| it.newest(entry.key, now).is_some_and(is_delete));
-            bytes += if is_deleted { 0 } else { entry.key.len() + entry.value.len() };
+                || deletes.covering(entry.key, at).0 > entry.trailer >> 8
+                || later.iter().any(|it| it.newest(entry.key, at).is_some_and(is_delete));
+            let bytes = if is_deleted { 0 } else { entry.key.len() + entry.value.len() };
             iter.next_key();
-        }
-        bytes
+            Some(bytes)
+        })
     }
 
     /// Adds all changes of the memtable that has followed this one.

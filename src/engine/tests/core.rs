@@ -165,7 +165,7 @@ fn a_flush_without_space_includes_later_deletes() {
 #[test]
 fn a_flush_without_space_includes_later_puts_only_if_they_are_deleted() {
     type Writes = fn(&mut Rig);
-    let cases: [(Writes, u64); 6] = [
+    let cases: [(Writes, u64); 7] = [
         (|rig| _ = rig.write(&[("c", None)]), 1),
         (|rig| _ = rig.write(&[("b", None)]), 3),
         (|rig| _ = rig.delete_range("c", "d"), 1),
@@ -176,6 +176,14 @@ fn a_flush_without_space_includes_later_puts_only_if_they_are_deleted() {
                 rig.write(&[("b", None)]);
             },
             3,
+        ),
+        (
+            |rig| {
+                rig.engine.freeze();
+                rig.delete_range("b", "c");
+                rig.write(&[("b", None), ("c", Some(&"v".repeat(10_000)))]);
+            },
+            1,
         ),
         (
             |rig| {
@@ -194,7 +202,7 @@ fn a_flush_without_space_includes_later_puts_only_if_they_are_deleted() {
         later_writes(&mut rig);
         rig.sim.disk.set_capacity(None);
         rig.pass_time(RETRY_NS);
-        assert_eq!(rig.settle(), [LogIndex(flushed)], "case {number}");
+        assert_eq!(rig.settle()[0], LogIndex(flushed), "case {number}");
     }
 }
 
