@@ -11,7 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_hours(24);
-/// The start of a CA's name. A suffix from its key lets a node tell two CAs' revocation lists apart.
+/// The prefix of a CA's name. The rest makes it unique, which revocation lists need.
 const AUTHORITY_NAME: &str = "BeachDB CA";
 /// The lifetime of a CA, and of a self-signed certificate.
 const LONG_DAYS: u32 = 20 * 365;
@@ -55,6 +55,11 @@ fn params(
     Ok(params)
 }
 
+fn authority_name(key: &KeyPair) -> String {
+    let end = key.public_key_raw().last_chunk().expect("a public key has over four bytes");
+    format!("{AUTHORITY_NAME} {:08x}", u32::from_be_bytes(*end))
+}
+
 fn authority_params(name: &str, now: Duration) -> Result<CertificateParams, String> {
     let mut params = params(name, &[], now, LONG_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -76,22 +81,24 @@ impl Authority {
     /// The files of a new CA.
     pub fn create(now: Duration) -> Result<Issued, String> {
         let key = new_key()?;
-        let suffix = u32::from_be_bytes(*key.public_key_raw().last_chunk().expect("65 bytes"));
-        sign_with_own_key(&authority_params(&format!("{AUTHORITY_NAME} {suffix:08x}"), now)?, &key)
+        sign_with_own_key(&authority_params(&authority_name(&key), now)?, &key)
     }
 
     /// Takes the files of [`Authority::create`].
     pub fn open(files: &Issued) -> Result<Self, String> {
         let cert =
             CertificateDer::from_pem_slice(files.cert.as_bytes()).map_err(|e| e.to_string())?;
-        let Some(name) = names::common(&cert).filter(|it| it.starts_with(AUTHORITY_NAME)) else {
-            return Err("another program has created this CA, so use that program".into());
-        };
+        let foreign = "another program has created this CA, so use that program";
+        let name =
+            names::common(&cert).filter(|it| it.starts_with(AUTHORITY_NAME)).ok_or(foreign)?;
 
         let key = KeyPair::from_pem(&files.key).map_err(|e| format!("its key is invalid: {e}"))?;
         let public = key.public_key_raw();
         if !cert.windows(public.len()).any(|part| part == public) {
             return Err("the key belongs to a different CA".into());
+        }
+        if name != AUTHORITY_NAME && name != authority_name(&key) {
+            return Err(foreign.into());
         }
         Ok(Self(Issuer::new(authority_params(&name, Duration::ZERO)?, key)))
     }
@@ -138,6 +145,11 @@ mod tests {
             names::common(&CertificateDer::from_pem_slice(files.cert.as_bytes()).unwrap()).unwrap()
         };
         assert_ne!(name(), name());
+
+        let similar = authority_params("BeachDB CA prod", DAY).unwrap();
+        assert!(
+            Authority::open(&sign_with_own_key(&similar, &new_key().unwrap()).unwrap()).is_err()
+        );
     }
 
     #[test]
