@@ -184,7 +184,8 @@ fn measure_scrape() {
             http_get(daemon.http, page);
             begin.elapsed().as_micros()
         };
-        let mut all: Vec<u128> = (0..1_000).map(one).collect();
+        // This takes several seconds, because the speed of a shared machine varies within one.
+        let mut all: Vec<u128> = (0..10_000).map(one).collect();
         all.sort_unstable();
         all[all.len() / 2]
     };
