@@ -83,8 +83,8 @@ pub(super) struct Uncommitted {
     bytes: usize,
 }
 
-/// Whether `more` bytes may join the `waiting` uncommitted ones, under the limit `max`. While
-/// almost nothing waits, any size fits: a small entry must not keep out one that exceeds the limit.
+/// Whether `more` bytes may join the `waiting` uncommitted ones, under the limit `max`. Any size
+/// fits while at most `max / 1024` bytes wait, so a small entry cannot block one above the limit.
 #[must_use]
 pub const fn fits_uncommitted(waiting: usize, more: usize, max: usize) -> bool {
     waiting <= max / 1024 || waiting.saturating_add(more) <= max

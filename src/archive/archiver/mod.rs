@@ -237,8 +237,8 @@ impl Archiver {
     }
 
     /// Moves the tail to the folder's last intact piece, or else to the next base if `may_skip`.
-    /// It skips as little as possible, because the members may still have the entries before a
-    /// later base. Returns whether the tail has advanced.
+    /// That is the earliest base ahead, because the members may still have the entries after it.
+    /// Returns whether the tail has advanced.
     fn resume(&self, may_skip: bool) -> Result<bool, ArchiveError> {
         let listing = self.folder.list()?;
         let piece = listing.pieces().rev().find_map(|name| self.end_of(name).ok());

@@ -50,7 +50,8 @@ pub(crate) fn run(session: &Session, args: &Init) -> Result<(), Failure> {
         reply.state == "serving" && reply.voters.iter().eq(nodes.members.keys())
     });
     let replies = replies.map_err(|why| {
-        Failure::Partial(format!("{why}; the cluster may be formed, so repeat this command"))
+        let first = if has_token { "copy the token to a safe place, and " } else { "" };
+        Failure::Partial(format!("{why}; the cluster may be formed, so {first}repeat this command"))
     })?;
     let (uid, members) = (ClusterUid(replies[0].uid).to_string(), replies.len());
     let verb = if is_new { "is formed" } else { "already existed" };

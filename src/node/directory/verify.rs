@@ -34,7 +34,7 @@ pub enum VerifyError {
         "{}: a running process uses this directory; check it with beachctl verify, or stop the process first", path.display()
     )]
     Locked { path: PathBuf },
-    #[error("{}: not a data directory, a checkpoint, or an archive", dir.display())]
+    #[error("{}: not a data directory, a checkpoint, or an archive: it has no engine directory and no archive files", dir.display())]
     NoData { dir: PathBuf },
 }
 

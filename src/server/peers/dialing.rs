@@ -74,7 +74,7 @@ const INTRODUCTION_NS: u64 = 5_000_000_000;
 
 /// How often an introduction is repeated if its connection was opened and then closed.
 const INTRODUCTION_RETRIES: u32 = 4;
-/// This reason for the end of a connection is the node's own decision, and no fault.
+/// The node has closed the connection itself, so this reason causes no warning.
 const NOT_NEEDED: &str = "the connection is no longer needed";
 
 /// What a connection is dialed for.
