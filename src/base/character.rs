@@ -10,9 +10,7 @@ pub fn show_character(found: char) -> String {
     match found {
         ' ' => "a space".to_owned(),
         _ if found.is_ascii_graphic() => format!("`{found}`"),
-        _ if !is_visible(found) => {
-            format!("an invisible character, U+{:04X},", u32::from(found))
-        }
+        _ if !is_visible(found) => format!("an invisible character (U+{:04X})", u32::from(found)),
         _ => format!("`{found}` (U+{:04X})", u32::from(found)),
     }
 }

@@ -105,7 +105,7 @@ fn token(bytes: &[u8]) -> Result<Token, String> {
         let found = text.trim().chars().find(|c| !c.is_ascii_graphic());
         match found.map(show_character) {
             Some(_) if text.trim().contains('\n') => "the file has several lines".to_owned(),
-            Some(found) => format!("the token contains {}", found.trim_end_matches(',')),
+            Some(found) => format!("the token contains {found}"),
             None if text.trim().is_empty() => "the file has no token".to_owned(),
             None => "the text is too long for a token".to_owned(),
         }

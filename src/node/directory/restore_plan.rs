@@ -8,7 +8,6 @@ use beachdb_engine::{EngineError, ScrubReport};
 use beachdb_env::IoError;
 use beachdb_raft_log::RaftLogError;
 use beachdb_wal::WalError;
-use std::io;
 use std::path::{Path, PathBuf};
 
 /// The log's directory in an embedded database.
@@ -21,6 +20,8 @@ pub enum RestoreError {
     /// A file or directory cannot be read or written.
     #[error(transparent)]
     Io(#[from] IoError),
+    #[error("{}: {why}", from.display())]
+    Source { from: PathBuf, why: String },
     /// The source is not a complete checkpoint. Nothing was changed.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
@@ -75,8 +76,7 @@ impl RestoreError {
     /// The file or directory `from` cannot be restored.
     #[must_use]
     pub fn of_source(from: &Path, why: impl ToString) -> Self {
-        let source = io::Error::new(io::ErrorKind::InvalidData, why.to_string());
-        Self::Io(IoError { op: "restore", path: from.into(), offset: None, source })
+        Self::Source { from: from.into(), why: why.to_string() }
     }
 }
 
