@@ -12,6 +12,7 @@
 //!   bytes in two backups, wherever it begins.
 //! - Region 1 is first. END is written only after regions that cover all keys.
 
+use crate::piece::Fingerprint;
 use crate::record::{END, FileError, RecordReader, RecordWriter};
 use beachdb_base::archive::take_numbers;
 use beachdb_base::backup::{BackupRead, LiveKey, PART_BYTES, RegionHead};
@@ -22,7 +23,7 @@ use std::io::{self, Read, Write};
 
 /// The first bytes of every backup. The format version follows.
 pub const MAGIC: &[u8] = b"beachdb-backup";
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
 
 /// The head of a region, and a part of its sstables, in format 1.
 const REGION: u8 = 1;
@@ -42,6 +43,16 @@ pub struct Origin {
     pub uid: ClusterUid,
     /// In milliseconds since 1970.
     pub unix_ms: u64,
+    /// The last entry of the log that the data includes. Only the base of an archive knows it.
+    pub last_entry: Fingerprint,
+}
+
+impl Origin {
+    /// The origin of a backup outside an archive.
+    #[must_use]
+    pub const fn new(uid: ClusterUid, unix_ms: u64) -> Self {
+        Self { uid, unix_ms, last_entry: Fingerprint::UNKNOWN }
+    }
 }
 
 /// The description of one region in a backup.
@@ -107,9 +118,9 @@ impl<W: Write> BackupWriter<W> {
         has_history: bool,
     ) -> io::Result<()> {
         assert_eq!(self.rest, Rest::Nothing, "the previous region is incomplete");
-        let origin = [origin.uid.0, origin.unix_ms].map(u64::to_be_bytes).concat();
+        let origin = [origin.uid.0, origin.unix_ms, origin.last_entry.0].map(u64::to_be_bytes);
         let kind = if has_history { TABLES } else { LIVE };
-        self.records.add(kind, &[origin, head.encode()].concat())?;
+        self.records.add(kind, &[origin.concat(), head.encode()].concat())?;
         self.regions.push((head.region, head.range.clone()));
 
         self.rest = match has_history {
@@ -238,7 +249,9 @@ impl<R: Read> BackupReader<R> {
         let origin = match (kind, self.records.is_chained) {
             (REGION, true) => None,
             (TABLES | LIVE, false) if let Some([uid, unix_ms]) = take_numbers(&mut payload) => {
-                Some(Origin { uid: ClusterUid(uid), unix_ms })
+                let last = (self.records.version > 2).then(|| take_numbers(&mut payload)).flatten();
+                let last_entry = last.map_or(Fingerprint::UNKNOWN, |[hash]| Fingerprint(hash));
+                Some(Origin { uid: ClusterUid(uid), unix_ms, last_entry })
             }
             _ => return Err(self.records.damaged("a region or the end")),
         };

@@ -3,11 +3,11 @@
 //! Invariants:
 //! - Every file of a [`Chain`] was read to its end, so a restore knows its result before it writes
 //!   anything.
-//! - A chain has every entry from its base to its end. Where pieces overlap, they are equal.
+//! - A chain has every entry from its base to its end. Where its files overlap, they are equal.
 //! - A damaged file is bypassed only if other files have its entries. It is always reported.
 
 use crate::folder::{ArchiveError, Base, FileName, Folder, Input, Listing};
-use crate::piece::PieceReader;
+use crate::piece::{Fingerprint, PieceReader};
 use beachdb_base::archive::Position;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::raft_message::Entry;
@@ -230,8 +230,8 @@ impl Archive {
         mut chain: Chain,
         enough: impl Fn(Position) -> bool,
     ) -> Result<Chain, ArchiveError> {
-        let mut pieces =
-            Vec::from_iter(self.listing.pieces().filter(|it| it.last > chain.end.index));
+        let base = FileName::base(chain.base.position.index);
+        let mut pieces = Vec::from_iter(self.listing.pieces().filter(|it| it.last >= base.last));
         pieces.sort_by_key(|piece| piece.first());
 
         // The last piece of the chain stays open for comparisons, so a long one is read only once
@@ -250,6 +250,9 @@ impl Archive {
                 }
             };
             self.checked.insert(name, None);
+            if added.contradicts_base {
+                return Err(different_histories(base, name, base.last));
+            }
             if let Some(last) = chain.pieces.last().filter(|last| name.first() <= last.last) {
                 self.compare(name, *last, &mut last_piece)?;
             }
@@ -269,8 +272,13 @@ impl Archive {
     /// Reads a whole piece, and returns what it adds to `chain`.
     fn scan(&self, name: FileName, chain: &Chain) -> Result<Addition, ArchiveError> {
         let mut piece = self.folder.open_piece(name)?;
-        let mut added = Addition { end: piece.head().end, marks: Vec::new(), members: None };
+        let mut added = Addition { end: piece.head().end, ..Addition::default() };
+        let Base { position, last_entry, .. } = chain.base;
         while let Some(entry) = self.next_entry(name, &mut piece)? {
+            if entry.index == position.index && last_entry != Fingerprint::UNKNOWN {
+                added.contradicts_base = last_entry != Fingerprint::of(entry.term, &entry.payload);
+            }
+
             // The replay reports an entry that is no batch.
             let Ok(batch) = BatchRef::parse(&entry.payload) else { continue };
             match batch.internal() {
@@ -312,10 +320,7 @@ impl Archive {
         let mut piece = self.folder.open_piece(name)?;
         for index in name.first().0..=name.last.min(earlier.last).0 {
             if self.next_entry(name, &mut piece)? != self.next_entry(earlier, &mut reader)? {
-                return Err(ArchiveError::Other(format!(
-                    "{earlier} and {name} differ at entry {index}, so they come from different \
-                     histories of the cluster; move one of them away"
-                )));
+                return Err(different_histories(earlier, name, LogIndex(index)));
             }
         }
         *open = Some(reader);
@@ -323,8 +328,17 @@ impl Archive {
     }
 }
 
+fn different_histories(one: FileName, other: FileName, index: LogIndex) -> ArchiveError {
+    ArchiveError::Other(format!(
+        "{one} and {other} differ at entry {index}, so they come from different histories of the \
+         cluster; move the files of one history away"
+    ))
+}
+
 /// What a piece adds to a chain.
+#[derive(Default)]
 struct Addition {
+    contradicts_base: bool,
     end: Position,
     marks: Vec<TimeMark>,
     members: Option<(LogIndex, Membership)>,

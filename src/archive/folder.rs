@@ -14,7 +14,7 @@
 //!   only those of a dead archiver.
 
 use crate::backup::{BackupReader, Origin, Section};
-use crate::piece::PieceReader;
+use crate::piece::{Fingerprint, PieceReader};
 use crate::record::{FileError, FileReader};
 use beachdb_base::archive::Position;
 use beachdb_base::{ClusterUid, LogIndex};
@@ -139,6 +139,8 @@ impl Listing {
 pub struct Base {
     /// Its state.
     pub position: Position,
+    /// The entry at its position.
+    pub last_entry: Fingerprint,
     /// Its only region.
     pub section: Section,
 }
@@ -262,18 +264,11 @@ impl Folder {
     pub fn base(&self, name: FileName) -> Result<Base, ArchiveError> {
         let (_, section) =
             BackupReader::open(self.input(name)?).map_err(|it| self.error(name, it))?;
-        match section.origin {
-            Some(Origin { uid, unix_ms })
-                if uid == self.uid && section.head.range.end.is_empty() =>
-            {
-                let revision = section.head.last_seq;
-                Ok(Base {
-                    position: Position { uid, index: name.last, revision, unix_ms },
-                    section,
-                })
-            }
-            _ => Err(self.error(name, MISPLACED)),
-        }
+        let is_whole = section.head.range.end.is_empty();
+        let origin = section.origin.filter(|origin| origin.uid == self.uid && is_whole);
+        let Origin { uid, unix_ms, last_entry } = origin.ok_or(self.error(name, MISPLACED))?;
+        let position = Position { uid, index: name.last, revision: section.head.last_seq, unix_ms };
+        Ok(Base { position, last_entry, section })
     }
 
     /// Reads a whole file, and checks its checksums.

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-pub const ORIGIN: Origin = Origin { uid: ClusterUid(7), unix_ms: 1_800_000_000_000 };
+pub const ORIGIN: Origin = Origin::new(ClusterUid(7), 1_800_000_000_000);
 const HOUR_MS: u64 = 3_600_000;
 const BASE_BYTES: usize = 1_000;
 

@@ -192,6 +192,37 @@ fn file_counts_only_after_its_command() {
     assert!(beachd(&["export", "--from", text(&copy)], b"").ok().contains("last"));
 }
 
+/// Both histories have the same terms, and the same revision at the end of the base.
+#[test]
+#[ignore = "long"]
+fn reset_to_an_old_image_is_a_gap() {
+    let mut source = Beachd::start();
+    source.ctl(&["put", "common", "1"]).ok();
+    source.stop();
+    let image = source.scratch().join("image");
+    testkit::copy_dir(&source.data(), &image);
+    source.restart();
+    let lost = client(&source.listen).put(b"lost", b"1").unwrap().last_seq.to_string();
+    source.wait_for_time_mark();
+    follow(&source, &[]).stop();
+
+    source.stop();
+    fs::remove_dir_all(source.data()).unwrap();
+    fs::rename(image, source.data()).unwrap();
+    source.restart();
+    source.ctl(&["put", "first", "1"]).ok();
+    source.wait_for_time_mark();
+    source.ctl(&["put", "second", "1"]).ok();
+    let archiver = follow(&source, &[]);
+    wait_until("a second base", || archiver.files("backup").len() == 2);
+    assert!(archiver.log().contains("the archive has a gap"), "{}", archiver.log());
+
+    let dir = archiver.stop();
+    assert_eq!(beachd(&["export", "--from", &dir], b"").ok(), source.ctl(&["export"]).ok());
+    let old = beachd(&["export", "--from", &dir, "--at", &lost], b"").ok();
+    assert!(old.contains("lost") && !old.contains("first"), "{old}");
+}
+
 #[test]
 #[ignore = "long"]
 fn two_archivers_share_an_archive_through_a_rolling_restart() {

@@ -17,6 +17,8 @@
 //! - A piece ends at a state that a node has described. It therefore knows its last revision, and
 //!   never contains a split.
 //! - Each piece continues the previous one, or begins at a base. Only a gap causes the latter.
+//! - No piece is stored from a log that contradicts the [`Fingerprint`] of the tail, or of a base
+//!   that the piece reaches. Such a log has another history, so it counts as a gap.
 //! - [`Report::archived`] covers only durable files that a restore can reach from a base.
 
 mod members;
@@ -27,16 +29,16 @@ pub use uploads::Uploads;
 
 use crate::backup::{BackupWriter, Origin};
 use crate::folder::{ArchiveError, Base, FileName, Folder, Listing};
-use crate::piece::{PieceHead, PieceWriter};
+use crate::piece::{Fingerprint, PieceHead, PieceWriter};
 use beachdb_base::archive::{ArchiveRead, LogState, Position, Report, take_entry};
 use beachdb_base::backoff::Backoff;
 use beachdb_base::backup::{BackupRead, RegionHead};
 use beachdb_base::batch::BatchRef;
 use beachdb_base::lease::{LeaseChange, Renewals};
-use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term, checksum, planted};
+use beachdb_base::{LogIndex, Nanos, SequenceNumber, planted};
 use beachdb_env::Clock;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The time between two pieces.
@@ -97,13 +99,13 @@ pub enum Event {
 struct Tail {
     index: LogIndex,
     revision: SequenceNumber,
-    /// Its term and its checksum, unless only a base has it.
-    content: Option<(Term, u32)>,
+    /// `None` for a base of this run whose node no longer had the entry.
+    entry: Option<Fingerprint>,
 }
 
 impl Tail {
-    const fn of_base(base: Position) -> Self {
-        Self { index: base.index, revision: base.revision, content: None }
+    const fn new(position: Position, entry: Fingerprint) -> Self {
+        Self { index: position.index, revision: position.revision, entry: Some(entry) }
     }
 }
 
@@ -124,8 +126,8 @@ struct Progress {
     base_retries: Backoff,
     /// The files that a restore cannot use; `None` until the newest chain was checked.
     damaged: Option<BTreeSet<FileName>>,
-    /// No piece reaches the last base of an earlier run, so the log may have another history.
-    is_unproven: bool,
+    /// The last entry of each base that the pieces have not reached.
+    bases_ahead: BTreeMap<LogIndex, Fingerprint>,
 }
 
 impl Progress {
@@ -144,6 +146,7 @@ impl Progress {
     fn advance(&mut self, tail: Tail) {
         (self.tail, self.complete) = (Some(tail), tail.index);
         (self.deferred_since, self.gap_since) = (None, None);
+        self.bases_ahead.retain(|index, _| *index > tail.index);
     }
 
     /// This archiver has written the file, which may replace a damaged one.
@@ -203,7 +206,7 @@ impl Archiver {
             next_listing: Nanos::ZERO,
             base_retries: BASE_RETRIES,
             damaged: None,
-            is_unproven: false,
+            bases_ahead: BTreeMap::new(),
         });
         let archiver = Self { folder, members, clock, options, progress };
         archiver.folder.tidy()?;
@@ -242,15 +245,15 @@ impl Archiver {
     fn resume(&self, may_skip: bool) -> Result<bool, ArchiveError> {
         let listing = self.folder.list()?;
         let piece = listing.pieces().rev().find_map(|name| self.end_of(name).ok());
-        let bases: Vec<Tail> = listing.bases().filter_map(|name| self.end_of(name).ok()).collect();
+        let later = listing.bases().filter(|name| piece.is_none_or(|end| end.index < name.last));
+        let bases: Vec<Tail> = later.filter_map(|name| self.end_of(name).ok()).collect();
 
         let mut progress = self.progress();
         let is_ahead = |end: &&Tail| progress.tail.is_none_or(|tail| tail.index < end.index);
         let mut ends = piece.iter().chain(bases.iter().filter(|_| may_skip));
         let Some(&end) = ends.find(is_ahead) else { return Ok(false) };
+        progress.bases_ahead.extend(bases.iter().filter_map(|it| Some((it.index, it.entry?))));
         progress.advance(end);
-        progress.is_unproven =
-            end.content.is_none() || bases.last().is_some_and(|base| base.index > end.index);
         progress.unbroken_after = listing.unbroken_after(end.index);
         listing.0.keys().for_each(|name| progress.add_file(*name));
         Ok(true)
@@ -258,14 +261,14 @@ impl Archiver {
 
     fn end_of(&self, name: FileName) -> Result<Tail, ArchiveError> {
         if name.is_base() {
-            return Ok(Tail::of_base(self.folder.base(name)?.position));
+            return self.folder.base(name).map(|base| Tail::new(base.position, base.last_entry));
         }
         let (mut piece, mut last) = (self.folder.open_piece(name)?, None);
         while let Some(entry) = piece.next_entry().map_err(|it| self.folder.error(name, it))? {
             last = Some(entry);
         }
-        let content = last.map(|entry| (entry.term, checksum::crc32c(&entry.payload)));
-        Ok(Tail { index: name.last, revision: piece.head().end.revision, content })
+        let last = last.expect("a piece has an entry");
+        Ok(Tail::new(piece.head().end, Fingerprint::of(last.term, &last.payload)))
     }
 
     /// The members that reply, the most advanced one first. It is an error if there are none.
@@ -324,17 +327,19 @@ impl Archiver {
             return Ok(());
         }
 
-        // 2. The first page repeats the last archived entry. It differs if the node has another
-        //    history under the same uid, as after a start on an old disk image.
+        // 2. The first page repeats the last archived entry, which the node keeps for this purpose.
         let mut fetch = async |from: LogIndex| {
             let read = ArchiveRead::Entries { uid: end.uid, from, through: end.index };
             let page = link.get(address, read.key()).await.map_err(Miss::NoReply)?;
             if page.is_empty() { Err(Miss::NoEntries) } else { Ok(page) }
         };
         let mut page = Bytes::new();
-        if let Some(content) = tail.content.filter(|_| first <= tail.index) {
+        if tail.entry.is_some() && first <= tail.index {
             match fetch(tail.index).await {
-                Ok(whole) => page = without_first_entry(&whole, content).ok_or(Miss::NoEntries)?,
+                Ok(whole) => {
+                    let same = first_entry(&whole).filter(|(entry, _)| Some(*entry) == tail.entry);
+                    page = whole.slice_ref(same.ok_or(Miss::NoEntries)?.1);
+                }
                 // The node has released the entry since its reply.
                 Err(Miss::NoEntries) => {}
                 Err(miss) => return Err(miss),
@@ -357,16 +362,23 @@ impl Archiver {
         let file = self.folder.create(name, self.options.writer);
         let file = file.map_err(|error| Miss::Folder(error.into()))?;
         let mut writer = PieceWriter::new(file, head).map_err(not_written)?;
-        let mut last = tail.index;
-        let content = loop {
-            let (count, content) = count_entries(&page).ok_or_else(invalid)?;
+        let bases = self.progress().bases_ahead.clone();
+        let (mut last, mut entry) = (tail.index, Fingerprint::UNKNOWN);
+        loop {
+            let mut rest = &page[..];
+            while !rest.is_empty() {
+                (entry, rest) = first_entry(rest).ok_or_else(invalid)?;
+                last = last.next();
+                if bases.get(&last).is_some_and(|of_base| *of_base != entry) {
+                    return Err(Miss::NoEntries);
+                }
+            }
             writer.add(&page).map_err(not_written)?;
-            last = LogIndex(last.0 + count);
             if last >= end.index {
-                break content;
+                break;
             }
             page = fetch(last.next()).await?;
-        };
+        }
         if last != end.index {
             return Err(invalid());
         }
@@ -377,7 +389,7 @@ impl Archiver {
             published.map_err(|error| Miss::Folder(error.into()))?;
         }
         let mut progress = self.progress();
-        progress.advance(Tail { index: end.index, revision: end.revision, content: Some(content) });
+        progress.advance(Tail::new(end, entry));
         progress.add_new_file(name);
         Ok(())
     }
@@ -414,7 +426,7 @@ impl Archiver {
         }
 
         let mut progress = self.progress();
-        (progress.tail, progress.next_listing) = (None, now);
+        (progress.tail, progress.complete, progress.next_listing) = (None, tail.index, now);
         Ok(Some(Event::Gap(tail.index)))
     }
 
@@ -487,10 +499,7 @@ impl Archiver {
         //    waits while no member has the next entry, because the gap causes a base anyway.
         let is_due = match (newest, unbroken_after) {
             (Some(base), Some(after)) if base.position.index >= after => {
-                let needs_proof =
-                    self.progress().is_unproven && state.applied.index > base.position.index;
-                can_continue
-                    && (needs_proof || self.is_outdated(base.position, &listing, state.applied))
+                can_continue && self.is_outdated(base.position, &listing, state.applied)
             }
             _ => true,
         };
@@ -552,7 +561,8 @@ impl Archiver {
         if position.uid != self.folder.uid() || !is_whole {
             return Err(failed(&format!("{address} has left the cluster, or was split")));
         }
-        if tail.is_some_and(|tail| position.index < tail.index) {
+        // After a gap, a base at the old tail would connect the old pieces to the new ones.
+        if position.index < tail.map_or(self.progress().complete.next(), |tail| tail.index) {
             return Err(failed(&format!("{address} lags behind the archive")));
         }
 
@@ -563,18 +573,26 @@ impl Archiver {
             return Err(failed(&format!("it needs {needed} bytes, but {dir} has {free} free")));
         }
 
+        // The page is empty after a purge, after a snapshot, or on a full disk.
+        let Position { uid, index, revision, unix_ms } = position;
+        let read = ArchiveRead::Entries { uid, from: index, through: index };
+        let page = link.get(address, read.key()).await.map_err(|why| failed(&why))?;
+        let entry = first_entry(&page).map(|(entry, _)| entry);
+
         // The pieces continue during the download.
         if tail.is_none() {
             let mut progress = self.progress();
-            progress.advance(Tail::of_base(position));
-            progress.unbroken_after = position.index;
+            progress.advance(Tail { index, revision, entry });
+            progress.unbroken_after = index;
+        } else if let Some(entry) = entry {
+            self.progress().bases_ahead.entry(index).or_insert(entry);
         }
 
-        let name = FileName::base(position.index);
+        let name = FileName::base(index);
         let not_written = |error| self.folder.error(name, error);
         let file = self.folder.create(name, self.options.writer)?;
         let mut writer = BackupWriter::new(file).map_err(not_written)?;
-        let origin = Origin { uid: position.uid, unix_ms: position.unix_ms };
+        let origin = Origin { uid, unix_ms, last_entry: entry.unwrap_or(Fingerprint::UNKNOWN) };
         writer.begin_region(&head, origin, true).map_err(not_written)?;
         while let Some(read) = writer.next_read() {
             let part = link.get(address, read.key()).await.map_err(|why| failed(&why))?;
@@ -582,9 +600,7 @@ impl Archiver {
         }
         writer.finish().map_err(|error| self.folder.error(name, error))?.publish()?;
 
-        let mut progress = self.progress();
-        progress.add_new_file(name);
-        progress.is_unproven = false;
+        self.progress().add_new_file(name);
         Ok(position)
     }
 
@@ -619,21 +635,8 @@ impl Archiver {
     }
 }
 
-/// The rest of a page, if its first entry has this term and checksum.
-fn without_first_entry(page: &Bytes, content: (Term, u32)) -> Option<Bytes> {
-    let mut rest = &page[..];
-    let (term, payload) = take_entry(&mut rest)?;
-    ((term, checksum::crc32c(payload)) == content).then(|| page.slice_ref(rest))
-}
-
-/// The number of entries in a page, and the term and checksum of the last one.
-fn count_entries(mut page: &[u8]) -> Option<(u64, (Term, u32))> {
-    let mut count = 0;
-    loop {
-        let (term, payload) = take_entry(&mut page)?;
-        count += 1;
-        if page.is_empty() {
-            return Some((count, (term, checksum::crc32c(payload))));
-        }
-    }
+/// The first entry of a page, and the rest.
+fn first_entry(mut page: &[u8]) -> Option<(Fingerprint, &[u8])> {
+    let (term, payload) = take_entry(&mut page)?;
+    Some((Fingerprint::of(term, payload), page))
 }

@@ -163,12 +163,93 @@ fn restart_skips_to_a_base_only_when_the_gap_is_certain() {
     assert_eq!(cluster.seconds(&process, 3), [Event::Gap(LogIndex(3))]);
 }
 
+/// The nodes return to images with `kept` entries, and then commit `writes` other ones.
+fn reset(cluster: &mut Cluster, kept: usize, writes: u64) {
+    cluster.nodes.values_mut().for_each(|node| node.log.truncate(kept));
+    cluster.clock.advance(PIECE_NS);
+    cluster.write(writes);
+}
+
+/// Guarantee: B19
 #[test]
-fn base_ahead_of_its_pieces_is_not_trusted_to_match_the_log() {
-    let mut cluster = base_ahead_of_its_pieces();
+fn other_history_never_continues_a_base_ahead_of_its_pieces() {
+    for kept in 1..=4 {
+        let mut cluster = base_ahead_of_its_pieces();
+        reset(&mut cluster, kept, 7 - kept as u64);
+        let process = cluster.open(None, None);
+        assert!(cluster.seconds(&process, 14).contains(&Event::Gap(LogIndex(5))));
+        cluster.archive_writes(&process, 1);
+        assert_eq!(cluster.files(), [base(1), piece(2, 3), base(5), base(7), piece(8, 8)]);
+    }
+}
+
+#[test]
+fn running_archiver_checks_its_own_base() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.write(4);
+    cluster.skip_hours(25);
+    cluster.report(&process.members, process.archiver.report());
+    finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+    reset(&mut cluster, 3, 4);
+    cluster.seconds(&process, 14);
+    assert_eq!(cluster.files(), [base(1), base(5), base(7)]);
+}
+
+#[test]
+fn other_history_never_continues_a_lone_base() {
+    for (restarts, has_entry) in [(false, true), (true, true), (true, false)] {
+        let mut cluster = Cluster::new();
+        cluster.write(2);
+        if !has_entry {
+            cluster.release_logs();
+        }
+        let mut process = cluster.follow();
+        reset(&mut cluster, 2, 3);
+        cluster.nodes.values_mut().for_each(|node| node.released = 0);
+        if restarts {
+            process = cluster.open(None, None);
+        }
+        let events = cluster.seconds(&process, 7);
+        assert!(matches!(events[..], [Event::Gap(LogIndex(3)), Event::Base(_)]), "{events:?}");
+        assert_eq!(cluster.files(), [base(3), base(5)]);
+    }
+}
+
+/// The node of the base has a full disk, so it keeps no log.
+#[test]
+fn base_without_its_last_entry_causes_no_gap() {
+    let mut cluster = Cluster::new();
+    cluster.node("a").released = u64::MAX / 2;
+    let process = cluster.follow();
     cluster.write(2);
-    cluster.seconds(&cluster.open(None, None), 7);
-    assert_eq!(cluster.files().last(), Some(&base(7)));
+    cluster.skip_hours(25);
+    cluster.report(&process.members, process.archiver.report());
+    finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+    assert_eq!(cluster.seconds(&process, 7), []);
+    assert_eq!(cluster.files(), [base(1), piece(2, 3), base(3)]);
+    assert_eq!(cluster.chains(), [(1, 3)]);
+}
+
+#[test]
+fn base_after_a_gap_does_not_touch_the_old_pieces() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.archive_writes(&process, 2);
+    reset(&mut cluster, 1, 3);
+    for _ in 0..6 {
+        cluster.clock.advance(PIECE_NS);
+        cluster.report(&process.members, process.archiver.report());
+        finish(process.archiver.copy_piece(&mut cluster)).unwrap();
+    }
+
+    // The nodes that still reply lag by one entry.
+    cluster.nodes.values_mut().for_each(|node| node.log.truncate(3));
+    assert!(cluster.second(&process).unwrap_err().to_string().contains("lags behind"));
+    for _ in 0..3 {
+        cluster.archive_writes(&process, 1);
+    }
+    assert_eq!(cluster.chains(), [(1, 3), (4, 6)]);
 }
 
 #[test]
@@ -212,15 +293,12 @@ fn damage_of_an_earlier_run_causes_a_base() {
 }
 
 #[test]
-fn lone_base_of_an_earlier_run_is_not_trusted_to_match_the_log() {
+fn lone_base_of_an_earlier_run_is_continued() {
     let mut cluster = Cluster::new();
     cluster.follow();
     cluster.write(2);
-    cluster.seconds(&cluster.open(None, None), 20);
-    assert_eq!(cluster.files(), [base(1), piece(2, 3), base(3)]);
-
-    cluster.write(2);
-    assert_eq!(cluster.seconds(&cluster.open(None, None), 20), [], "a piece shows that it does");
+    assert_eq!(cluster.seconds(&cluster.open(None, None), 20), []);
+    assert_eq!(cluster.files(), [base(1), piece(2, 3)]);
 }
 
 #[test]

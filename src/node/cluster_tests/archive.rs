@@ -3,6 +3,7 @@
 use super::*;
 use beachdb_base::archive::{ArchiveRead, LogState, Report, take_entry};
 use beachdb_proto::documents::ArchiveStatus;
+use beachdb_raft::LogView;
 
 fn expecting(config: &mut NodeConfig) {
     tiny(config);
@@ -76,6 +77,22 @@ fn every_member_holds_its_log_until_the_archiver_has_it() {
     cluster.report_to_all(later);
     cluster.pass(1_500);
     assert!((1..=3).all(|node| cluster.entries_after(node, report) == 0));
+}
+
+#[test]
+fn last_archived_entry_stays_until_a_purge() {
+    let (mut cluster, leader) = Cluster::with_leader(1, tiny);
+    cluster.put(leader, "last", "1");
+    let report = cluster.current_report(leader);
+    cluster.report_to_all(report);
+    cluster.write_past_flushes(leader);
+    assert_eq!(cluster.node(leader).log().first_index(), report.stored);
+
+    let report = cluster.current_report(leader);
+    cluster.report_to_all(report);
+    cluster.ask(leader, Request::Admin(AdminRequest::Compact { start: b"", end: b"" }));
+    cluster.pass(1_500);
+    assert_eq!(cluster.node(leader).log().first_index(), report.stored.next());
 }
 
 /// Guarantee: B20

@@ -86,9 +86,7 @@ impl<'a> ArchiveSource<'a> {
         for (at, chain) in chains.iter().enumerate() {
             let next_base = chains.get(at + 1).map(|next| next.base.position.index);
             let later = names.iter().filter(|it| it.first() > chain.end.index);
-            let first =
-                later.filter(|it| it.last > chain.end.index && self.archive.is_intact(**it));
-            let first = first.map(|it| it.first()).min();
+            let first = later.filter(|it| self.archive.is_intact(**it)).map(|it| it.first()).min();
             if let Some(first) = first.filter(|first| next_base.is_none_or(|base| *first <= base)) {
                 faults.push(format!(
                     "no intact piece has the entries {} to {}",

@@ -136,6 +136,11 @@ impl Beachd {
         self.daemon.as_ref().expect("it is running").signal(name);
     }
 
+    /// See [`Daemon::wait_for_time_mark`].
+    pub fn wait_for_time_mark(&self) {
+        self.daemon.as_ref().expect("it is running").wait_for_time_mark();
+    }
+
     /// Runs `beachctl` against it.
     pub fn ctl(&self, args: &[&str]) -> Ran {
         self.ctl_with(args, b"")

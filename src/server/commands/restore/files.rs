@@ -1,7 +1,7 @@
 //! The restore and the check of a file: a backup of BeachDB, or a snapshot of etcd.
 
 use super::mark_lineage;
-use beachdb_archive::backup::{MAGIC, Origin, Section};
+use beachdb_archive::backup::{MAGIC, Section};
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::AccessChange;
 use beachdb_base::timeline::{Choice, show_time};
@@ -142,7 +142,7 @@ fn describe(backup: &Backup) -> String {
         count => format!("with {count} regions"),
     };
     let origin = match origin {
-        Some(Origin { uid, unix_ms }) => format!(", uid {uid}, made at {}", show_time(*unix_ms)),
+        Some(origin) => format!(", uid {}, made at {}", origin.uid, show_time(origin.unix_ms)),
         None => String::new(),
     };
     let contents = match has_history {
