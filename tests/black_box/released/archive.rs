@@ -1,17 +1,27 @@
-//! An archive with pieces of format 1, and backups of format 2.
+//! Archives with pieces of format 1, and backups of the formats 2 and 3.
 
 use super::ctl;
 use std::fs;
 use testkit::{Daemon, beachd};
 
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/archive-1");
+const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released");
 
 /// Guarantee: B10
 #[test]
 fn released_archive_and_its_backups_are_restored() {
-    let expected = fs::read_to_string(format!("{SAMPLES}/scan")).expect("kept");
+    for sample in ["archive-1", "archive-2"] {
+        restore_each_file(&format!("{SAMPLES}/{sample}"));
+    }
+
+    let from = format!("{SAMPLES}/archive-1/archive");
+    let args = ["export", "--from", &from, "--at", "3", "deleted"];
+    assert!(beachd(&args, b"").ok().contains("in a piece"));
+}
+
+fn restore_each_file(sample: &str) {
+    let expected = fs::read_to_string(format!("{sample}/scan")).expect("kept");
     for name in ["archive", "whole.backup", "live.backup"] {
-        let from = format!("{SAMPLES}/{name}");
+        let from = format!("{sample}/{name}");
         assert!(beachd(&["verify", &from], b"").ok().contains("no damage"));
 
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -19,7 +29,4 @@ fn released_archive_and_its_backups_are_restored() {
         assert_eq!(ctl(&daemon, &["scan"]), expected, "{name}");
         assert!(ctl(&daemon, &["user", "list"]).contains("reader"), "{name}");
     }
-
-    let args = ["export", "--from", &format!("{SAMPLES}/archive"), "--at", "3", "deleted"];
-    assert!(beachd(&args, b"").ok().contains("in a piece"));
 }
