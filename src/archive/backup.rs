@@ -37,22 +37,14 @@ const KEYS: u8 = 7;
 const KEYS_BYTES: u64 = 64 << 10;
 
 /// Where and when the data of a region was copied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Origin {
     /// The uid of the region's cluster.
     pub uid: ClusterUid,
     /// In milliseconds since 1970.
     pub unix_ms: u64,
-    /// The last entry of the log that the data includes. Only the base of an archive knows it.
+    /// The fingerprint of the data's last entry. Only the base of an archive knows it.
     pub last_entry: Fingerprint,
-}
-
-impl Origin {
-    /// The origin of a backup outside an archive.
-    #[must_use]
-    pub const fn new(uid: ClusterUid, unix_ms: u64) -> Self {
-        Self { uid, unix_ms, last_entry: Fingerprint::UNKNOWN }
-    }
 }
 
 /// The description of one region in a backup.

@@ -139,7 +139,7 @@ impl Listing {
 pub struct Base {
     /// Its state.
     pub position: Position,
-    /// The entry at its position.
+    /// The fingerprint of the entry at its position.
     pub last_entry: Fingerprint,
     /// Its only region.
     pub section: Section,
@@ -307,15 +307,16 @@ pub struct NewFile<'a> {
 }
 
 impl NewFile<'_> {
-    /// Makes the file durable under its name. An intact file of another archiver stays, because it
-    /// has the same entries.
-    pub fn publish(self) -> Result<(), IoError> {
+    /// Makes the file durable under its name. Returns `false` if an intact file of another archiver
+    /// has that name, and therefore stays.
+    pub fn publish(self) -> Result<bool, IoError> {
         let Folder { disk, dir, .. } = self.folder;
         self.file.sync_data()?;
-        if self.folder.check(self.name).is_err() {
+        let is_new = self.folder.check(self.name).is_err();
+        if is_new {
             disk.rename(&self.partial, &self.folder.path(self.name))?;
         }
-        disk.sync_dir(dir)
+        disk.sync_dir(dir).map(|()| is_new)
     }
 }
 

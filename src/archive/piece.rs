@@ -22,11 +22,11 @@ const ENTRIES: u8 = 2;
 
 /// The hash of an entry. A cluster that was reset to old disk images keeps its uid and repeats its
 /// terms, so only the batch tells its new entries from the lost ones.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fingerprint(pub u64);
 
 impl Fingerprint {
-    /// It matches no entry.
+    /// The default, for an entry that was not available. It equals that of no entry.
     pub const UNKNOWN: Self = Self(0);
 
     pub(crate) fn of(term: Term, payload: &[u8]) -> Self {

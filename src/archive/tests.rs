@@ -8,6 +8,7 @@ use crate::archiver::{Archiver, Event, Link, Members, Options, PIECE_NS, Uploads
 use crate::backup::Origin;
 use crate::chain::Archive;
 use crate::folder::{ArchiveError, FileName, Folder};
+use crate::piece::Fingerprint;
 use beachdb_base::archive::{ArchiveRead, LogState, Position, Report, put_entry};
 use beachdb_base::backup::{BackupRead, RegionHead};
 use beachdb_base::batch::WriteBatch;
@@ -21,7 +22,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-pub const ORIGIN: Origin = Origin::new(ClusterUid(7), 1_800_000_000_000);
+pub const ORIGIN: Origin =
+    Origin { uid: ClusterUid(7), unix_ms: 1_800_000_000_000, last_entry: Fingerprint(5) };
 const HOUR_MS: u64 = 3_600_000;
 const BASE_BYTES: usize = 1_000;
 

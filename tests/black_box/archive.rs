@@ -204,12 +204,13 @@ fn reset_to_an_old_image_is_a_gap() {
     source.restart();
     let lost = client(&source.listen).put(b"lost", b"1").unwrap().last_seq.to_string();
     source.wait_for_time_mark();
-    follow(&source, &[]).stop();
+    let old_base = follow(&source, &[]).files("backup").remove(0);
 
     source.stop();
     fs::remove_dir_all(source.data()).unwrap();
     fs::rename(image, source.data()).unwrap();
     source.restart();
+    let other = Archiver::start(&[&source.listen], &source.scratch().join("other"), &[]);
     source.ctl(&["put", "first", "1"]).ok();
     source.wait_for_time_mark();
     source.ctl(&["put", "second", "1"]).ok();
@@ -221,6 +222,13 @@ fn reset_to_an_old_image_is_a_gap() {
     assert_eq!(beachd(&["export", "--from", &dir], b"").ok(), source.ctl(&["export"]).ok());
     let old = beachd(&["export", "--from", &dir, "--at", &lost], b"").ok();
     assert!(old.contains("lost") && !old.contains("first"), "{old}");
+
+    // The operator merges the folders of both histories.
+    let copy = other.files("backup")[0].with_file_name(old_base.file_name().unwrap());
+    let merged = other.stop();
+    fs::copy(old_base, copy).unwrap();
+    beachd(&["verify", &merged], b"").fails(1, "different histories");
+    beachd(&["export", "--from", &merged], b"").fails(1, "different histories");
 }
 
 #[test]

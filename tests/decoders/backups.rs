@@ -41,7 +41,9 @@ pub fn backup_file(data: &[u8]) {
 
 fn sealed_backup(head: &RegionHead) -> Option<Vec<u8>> {
     let mut writer = BackupWriter::new(Vec::new()).unwrap();
-    writer.begin_region(head, Origin::new(ClusterUid(7), 1), true).unwrap();
+    writer
+        .begin_region(head, Origin { uid: ClusterUid(7), unix_ms: 1, ..Origin::default() }, true)
+        .unwrap();
     if head.bytes > 0 {
         writer.add(&vec![0; head.bytes as usize]).unwrap();
     }

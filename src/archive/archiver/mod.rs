@@ -80,7 +80,7 @@ pub struct Options {
 /// What a step has done, as far as the operator should know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// No member has the entries after this one, so the archive continues at a later base.
+    /// No member's log continues the archive after this entry, so it goes on at a later base.
     Gap(LogIndex),
     /// The folder lacks a file before this entry, so it needs a new base.
     FileMissing(LogIndex),
@@ -99,7 +99,7 @@ pub enum Event {
 struct Tail {
     index: LogIndex,
     revision: SequenceNumber,
-    /// `None` for a base of this run whose node no longer had the entry.
+    /// `None` if this run has taken the base, and the node lacked the entry.
     entry: Option<Fingerprint>,
 }
 
@@ -110,6 +110,7 @@ impl Tail {
 }
 
 /// The state that the steps share.
+#[derive(Default)]
 struct Progress {
     /// `None` until the next base begins, if the folder is empty or the log has a gap.
     tail: Option<Tail>,
@@ -123,10 +124,10 @@ struct Progress {
     deferred_since: Option<Nanos>,
     gap_since: Option<Nanos>,
     next_listing: Nanos,
-    base_retries: Backoff,
+    failed_bases: u32,
     /// The files that a restore cannot use; `None` until the newest chain was checked.
     damaged: Option<BTreeSet<FileName>>,
-    /// The last entry of each base that the pieces have not reached.
+    /// The fingerprint of each base that the pieces have not reached.
     bases_ahead: BTreeMap<LogIndex, Fingerprint>,
 }
 
@@ -169,8 +170,10 @@ impl Progress {
 
 /// Why one member has supplied no piece.
 enum Miss {
-    /// Its log lacks the next entry, or differs from the archive.
+    /// Its log lacks the next entry.
     NoEntries,
+    /// Its log has another history than the archive.
+    Differs,
     /// It has not replied, or has refused.
     NoReply(String),
     /// The folder cannot be written.
@@ -195,19 +198,7 @@ impl Archiver {
         clock: Arc<dyn Clock>,
         mut options: Options,
     ) -> Result<Self, ArchiveError> {
-        let progress = Mutex::new(Progress {
-            tail: None,
-            unbroken_after: LogIndex::ZERO,
-            complete: LogIndex::ZERO,
-            base: None,
-            uploads: options.uploads.take(),
-            deferred_since: None,
-            gap_since: None,
-            next_listing: Nanos::ZERO,
-            base_retries: BASE_RETRIES,
-            damaged: None,
-            bases_ahead: BTreeMap::new(),
-        });
+        let progress = Progress { uploads: options.uploads.take(), ..Progress::default() }.into();
         let archiver = Self { folder, members, clock, options, progress };
         archiver.folder.tidy()?;
         archiver.resume(true)?;
@@ -292,20 +283,23 @@ impl Archiver {
         // A member that lags must not hide that the others have released the next entry. If no
         // member was ahead at its last reply, the best one may be ahead by now.
         let ahead = members.iter().take_while(|(_, it)| it.applied.index > tail.index).count();
-        members.truncate(ahead.max(1));
+        let behind = members.split_off(ahead.max(1));
 
-        let mut failure = None;
+        let (mut failure, mut differing) = (None, 0);
         for (address, _) in &members {
             match self.copy_from(link, address, tail).await {
                 Ok(()) => return Ok(None),
                 Err(Miss::NoEntries) => {}
+                Err(Miss::Differs) => differing += 1,
                 Err(Miss::NoReply(why)) => failure = Some(why),
                 Err(Miss::Folder(error)) => return Err(error),
             }
         }
         match failure {
             Some(why) => Err(ArchiveError::Other(why)),
-            None => self.handle_gap(tail),
+            // A member on an old disk image must not displace the others while they are idle.
+            None if differing == members.len() && differing <= behind.len() => Ok(None),
+            None => self.handle_gap(tail, differing > 0),
         }
     }
 
@@ -338,7 +332,7 @@ impl Archiver {
             match fetch(tail.index).await {
                 Ok(whole) => {
                     let same = first_entry(&whole).filter(|(entry, _)| Some(*entry) == tail.entry);
-                    page = whole.slice_ref(same.ok_or(Miss::NoEntries)?.1);
+                    page = whole.slice_ref(same.ok_or(Miss::Differs)?.1);
                 }
                 // The node has released the entry since its reply.
                 Err(Miss::NoEntries) => {}
@@ -362,15 +356,15 @@ impl Archiver {
         let file = self.folder.create(name, self.options.writer);
         let file = file.map_err(|error| Miss::Folder(error.into()))?;
         let mut writer = PieceWriter::new(file, head).map_err(not_written)?;
-        let bases = self.progress().bases_ahead.clone();
-        let (mut last, mut entry) = (tail.index, Fingerprint::UNKNOWN);
+        let (bases, mut last) = (self.progress().bases_ahead.clone(), tail.index);
+        let mut entry = Fingerprint::UNKNOWN;
         loop {
             let mut rest = &page[..];
             while !rest.is_empty() {
                 (entry, rest) = first_entry(rest).ok_or_else(invalid)?;
                 last = last.next();
                 if bases.get(&last).is_some_and(|of_base| *of_base != entry) {
-                    return Err(Miss::NoEntries);
+                    return Err(Miss::Differs);
                 }
             }
             writer.add(&page).map_err(not_written)?;
@@ -383,13 +377,16 @@ impl Archiver {
             return Err(invalid());
         }
 
-        // 5. The members may release the entries only after the piece is durable.
+        // 5. The members may release the entries only after the piece is durable. If the file of
+        //    another archiver has stayed, the next piece must continue that one.
         let published = writer.finish().map_err(not_written)?.publish();
-        if !planted!(ArchiveSkipsPiece) {
-            published.map_err(|error| Miss::Folder(error.into()))?;
-        }
+        let tail = match published {
+            Ok(false) => self.end_of(name).map_err(Miss::Folder)?,
+            Err(error) if !planted!(ArchiveSkipsPiece) => return Err(Miss::Folder(error.into())),
+            _ => Tail::new(end, entry),
+        };
         let mut progress = self.progress();
-        progress.advance(Tail::new(end, entry));
+        progress.advance(tail);
         progress.add_new_file(name);
         Ok(())
     }
@@ -411,13 +408,13 @@ impl Archiver {
         now.since(*progress.deferred_since.get_or_insert(now)) < CLOCK_DELAY_NS
     }
 
-    /// No member that replies can continue `tail`.
-    fn handle_gap(&self, tail: Tail) -> Result<Option<Event>, ArchiveError> {
+    /// No member that replies can continue `tail`. With `differs`, one has another history.
+    fn handle_gap(&self, tail: Tail, differs: bool) -> Result<Option<Event>, ArchiveError> {
         // A faster archiver of the same folder may have let the members release the entries.
         let now = self.clock.now();
         let since = *self.progress().gap_since.get_or_insert(now);
         let is_certain = now.since(since) >= GAP_NS;
-        if (since == now || is_certain) && self.resume(is_certain)? {
+        if !differs && (since == now || is_certain) && self.resume(is_certain)? {
             let has_skipped = self.progress().unbroken_after > tail.index;
             return Ok(has_skipped.then_some(Event::Gap(tail.index)));
         }
@@ -425,8 +422,11 @@ impl Archiver {
             return Ok(None);
         }
 
+        // The base of another history must follow all files.
+        while differs && self.resume(true)? {}
         let mut progress = self.progress();
-        (progress.tail, progress.complete, progress.next_listing) = (None, tail.index, now);
+        progress.complete = progress.tail.take().unwrap_or(tail).index;
+        progress.next_listing = now;
         Ok(Some(Event::Gap(tail.index)))
     }
 
@@ -450,12 +450,10 @@ impl Archiver {
         let result = self.inspect(link, &mut on_event).await;
         let mut progress = self.progress();
         let pause = match result {
-            Ok(files) => {
-                progress.base_retries.reset();
-                LISTING_NS.0 + files as u64 * LISTING_NS.1
-            }
-            Err(_) => progress.base_retries.next_ns(),
+            Ok(files) => LISTING_NS.0 + files as u64 * LISTING_NS.1,
+            Err(_) => BASE_RETRIES.delay_ns(progress.failed_bases),
         };
+        progress.failed_bases = if result.is_ok() { 0 } else { progress.failed_bases + 1 };
         progress.next_listing = progress.next_listing.min(self.clock.now().plus(pause));
         result.map(drop)
     }
@@ -592,7 +590,7 @@ impl Archiver {
         let not_written = |error| self.folder.error(name, error);
         let file = self.folder.create(name, self.options.writer)?;
         let mut writer = BackupWriter::new(file).map_err(not_written)?;
-        let origin = Origin { uid, unix_ms, last_entry: entry.unwrap_or(Fingerprint::UNKNOWN) };
+        let origin = Origin { uid, unix_ms, last_entry: entry.unwrap_or_default() };
         writer.begin_region(&head, origin, true).map_err(not_written)?;
         while let Some(read) = writer.next_read() {
             let part = link.get(address, read.key()).await.map_err(|why| failed(&why))?;

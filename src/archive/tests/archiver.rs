@@ -177,7 +177,8 @@ fn other_history_never_continues_a_base_ahead_of_its_pieces() {
         let mut cluster = base_ahead_of_its_pieces();
         reset(&mut cluster, kept, 7 - kept as u64);
         let process = cluster.open(None, None);
-        assert!(cluster.seconds(&process, 14).contains(&Event::Gap(LogIndex(5))));
+        let events = cluster.seconds(&process, 14);
+        assert!(matches!(events[..], [Event::Gap(LogIndex(3)), Event::Base(_)]), "{events:?}");
         cluster.archive_writes(&process, 1);
         assert_eq!(cluster.files(), [base(1), piece(2, 3), base(5), base(7), piece(8, 8)]);
     }
@@ -194,6 +195,53 @@ fn running_archiver_checks_its_own_base() {
     reset(&mut cluster, 3, 4);
     cluster.seconds(&process, 14);
     assert_eq!(cluster.files(), [base(1), base(5), base(7)]);
+}
+
+#[test]
+fn slower_archiver_does_not_continue_a_piece_of_another_history() {
+    let mut cluster = Cluster::new();
+    let (fast, slow) = (cluster.follow(), cluster.follow());
+    cluster.archive_writes(&fast, 1);
+    reset(&mut cluster, 1, 0);
+    for _ in 0..2 {
+        cluster.archive_writes(&slow, 1);
+    }
+    cluster.seconds(&slow, 7);
+    assert_eq!(cluster.files(), [base(1), piece(2, 2), base(3)]);
+}
+
+/// The slow archiver knows nothing of the base that the fast one has taken.
+#[test]
+fn piece_that_contradicts_a_base_is_refused_until_the_next_base() {
+    for writes in [2, 3] {
+        let mut cluster = Cluster::new();
+        let (fast, slow) = (cluster.follow(), cluster.follow());
+        cluster.write(2);
+        cluster.skip_hours(25);
+        cluster.report(&fast.members, fast.archiver.report());
+        finish(fast.archiver.keep_bases(&mut cluster, drop)).unwrap();
+        reset(&mut cluster, 1, 0);
+        cluster.archive_writes(&slow, writes);
+        let why = cluster.archive().newest_chain().unwrap_err().to_string();
+        assert!(why.contains("3.backup and") && why.contains("differ at entry 3"), "{why}");
+
+        cluster.write(1);
+        let events = cluster.seconds(&fast, 7);
+        assert!(matches!(events[..], [Event::Gap(_), Event::Base(_)]), "{events:?}");
+        assert_eq!(cluster.archive().newest_chain().unwrap().end.index, LogIndex(2 + writes));
+    }
+}
+
+#[test]
+fn one_member_with_another_history_causes_no_gap() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.archive_writes(&process, 2);
+    cluster.write(1);
+    cluster.node("a").log = vec![(b"other".to_vec(), 1); 9];
+    assert_eq!(cluster.seconds(&process, 1), []);
+    assert_eq!(cluster.seconds(&process, 10), [], "the others have nothing new");
+    assert_eq!(cluster.chains(), [(1, 4)]);
 }
 
 #[test]

@@ -82,23 +82,6 @@ fn different_overlap_is_refused() {
     assert!(why.contains("differ at entry 3"), "{why}");
 }
 
-/// The slow archiver knows nothing of the base that the fast one has taken.
-#[test]
-fn piece_that_contradicts_its_base_is_refused() {
-    for writes in [2, 3] {
-        let mut cluster = Cluster::new();
-        let (fast, slow) = (cluster.follow(), cluster.follow());
-        cluster.write(2);
-        cluster.skip_hours(25);
-        cluster.report(&fast.members, fast.archiver.report());
-        finish(fast.archiver.keep_bases(&mut cluster, drop)).unwrap();
-        cluster.nodes.values_mut().for_each(|node| node.log.truncate(1));
-        cluster.archive_writes(&slow, writes);
-        let why = cluster.archive().newest_chain().unwrap_err().to_string();
-        assert!(why.contains("3.backup and") && why.contains("differ at entry 3"), "{why}");
-    }
-}
-
 #[test]
 fn route_uses_the_last_base_before_the_moment() {
     let mut cluster = three_pieces();

@@ -113,7 +113,8 @@ fn download(
         let why = format!("{endpoint} was restarted, and has not caught up yet; {NO_BACKUP}");
         return Err(Failure::NotServed(why));
     }
-    let origin = Origin::new(client.cluster_uid(), wall_clock().as_millis() as u64);
+    let unix_ms = wall_clock().as_millis() as u64;
+    let origin = Origin { uid: client.cluster_uid(), unix_ms, ..Origin::default() };
 
     // The length of the keys alone is not known in advance.
     let total = (!args.no_history).then_some(head.bytes);

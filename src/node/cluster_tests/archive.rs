@@ -148,6 +148,7 @@ fn reports_of_other_clusters_and_histories_hold_nothing() {
     let ahead = LogIndex(1 << 40);
     cluster.report_to_all(Report { uid: beachdb_base::ClusterUid(!own.uid.0), ..own });
     cluster.report_to_all(Report { stored: ahead, archived: ahead, ..own });
+    cluster.report_to_all(Report { archived: ahead, ..own });
     assert_eq!(cluster.archive_status(leader), None);
     cluster.write_past_flushes(leader);
     assert_eq!(cluster.entries_after(leader, own), 0);

@@ -97,6 +97,9 @@ impl<'a> ArchiveSource<'a> {
         }
         if chains.is_empty() {
             faults.push("it has no intact base".into());
+        } else {
+            // A chain was compared only with its first base, but every restore needs the newest.
+            self.archive.newest_chain()?;
         }
         Ok(ArchiveReport { chains, faults })
     }

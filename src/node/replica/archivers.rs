@@ -73,7 +73,8 @@ impl Archivers {
 
     pub fn report(&mut self, core: &Core, now: Nanos, report: Report) {
         // A leader has every committed entry. An archive with more belongs to a lost history.
-        let is_foreign = core.raft.role() == Role::Leader && report.stored > core.log.last().0;
+        let last = report.stored.max(report.archived);
+        let is_foreign = core.raft.role() == Role::Leader && last > core.log.last().0;
         if report.archive == 0 || report.uid != core.cluster_uid || is_foreign {
             return;
         }

@@ -34,7 +34,9 @@ fn backed_up() -> (SimDisk, SequenceNumber) {
 /// Downloads a backup that has begun, stops the node, and stores the backup on its disk.
 fn download(mut host: Host, head: &RegionHead) {
     let mut writer = BackupWriter::new(Vec::new()).unwrap();
-    writer.begin_region(head, Origin::new(ClusterUid(1), 0), head.bytes > 0).unwrap();
+    writer
+        .begin_region(head, Origin { uid: ClusterUid(1), ..Origin::default() }, head.bytes > 0)
+        .unwrap();
     while let Some(next) = writer.next_read() {
         writer.add(&read(&mut host, next).unwrap()).unwrap();
     }

@@ -293,7 +293,7 @@ fn show(out: Output, archiver: &Archiver, event: Event) {
         }
         Event::Gap(after) => {
             return eprintln!(
-                "beachctl: the archive has a gap, because no member has the log after entry {after}; \
+                "beachctl: the archive has a gap, because no member's log continues it after entry {after}; \
                  it continues at a later base"
             );
         }

@@ -6,8 +6,8 @@
 //!    is within the tail's entry limit.
 //! 3. The entries after a snapshot that is being sent or has arrived, until its follower has caught
 //!    up.
-//! 4. The entries that an [archiver](crate::replica::archivers) has not stored yet. It recognizes
-//!    this log by the entry before them, which therefore stays too, unless it is purged.
+//! 4. The entries that an [archiver](crate::replica::archivers) has not stored yet. Its last
+//!    stored entry also stays until a purge, so that the archiver can compare the histories.
 //!
 //! The second and third kinds have a byte limit. It rises to the size of a snapshot while as many
 //! bytes are free. With less, a follower that takes long to receive a large database would need one

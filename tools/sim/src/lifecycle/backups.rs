@@ -102,7 +102,7 @@ fn download(site: &mut Site, console: &mut Console, path: &str) -> Verdict<Made>
     let body = SnapshotBody::decode(&head.description).map_err(|it| damaged(it.to_string()))?;
 
     let mut writer = BackupWriter::new(Vec::new()).expect("a vector takes everything");
-    let origin = Origin::new(site.cluster, 0);
+    let origin = Origin { uid: site.cluster, ..Origin::default() };
     writer.begin_region(&head, origin, has_history).expect("a vector takes everything");
     while let Some(next) = writer.next_read() {
         let Some(part) = read(site, console, next)? else { return Ok(None) };
