@@ -31,6 +31,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use tempfile as _; // Cargo.toml has the reason.
 
 /// Bytes of a value that the text output shows; `--json` shows all.
 const VALUE_SHOWN_BYTES: usize = 64;
