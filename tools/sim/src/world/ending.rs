@@ -455,13 +455,15 @@ impl World {
     }
 
     /// Whether the leader has log from before its last flush, but for the tail that it always
-    /// keeps. Until it has flushed anything it may have what the process before it left.
+    /// keeps, and for an archiver's last entry. Until it has flushed anything it may have what the
+    /// process before it left.
     fn keeps_log(&self) -> bool {
-        let leader = self.leader_node();
-        leader.is_none_or(|node| {
+        let archived = self.rules().archive.as_ref().map(|site| site.report.get().stored);
+        self.leader_node().is_none_or(|node| {
             let (engine, tail) = (node.engine(), node.config().log_tail_entries);
             let flushed = engine.releasable().0.saturating_sub(tail);
-            node.log().first_index().0 <= flushed && engine.stats().flushes > 0
+            let first = node.log().first_index();
+            first.0 <= flushed && Some(first) != archived && engine.stats().flushes > 0
         })
     }
 
