@@ -20,7 +20,7 @@ pub(super) const CATCH_UP: Duration = Duration::from_millis(5);
 const QUIET_REPLIES: u32 = 2;
 
 /// The position of a watch, and the changes that its user has not taken yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Watcher {
     /// `from` is the first number that was not received.
     options: WatchOptions,
@@ -43,17 +43,7 @@ pub(crate) struct Watcher {
 impl Watcher {
     /// A watch that has sent no request yet.
     pub fn new(options: WatchOptions) -> Self {
-        Self {
-            options,
-            received: VecDeque::new(),
-            ends: VecDeque::new(),
-            has_begun: false,
-            is_calm: false,
-            quiet_replies: 0,
-            pause: Duration::ZERO,
-            is_over: false,
-            start_failure: None,
-        }
+        Self { options, ..Self::default() }
     }
 
     /// A watch that has its starting position, or a [failure](Self::start_failure).
