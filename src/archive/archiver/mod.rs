@@ -129,6 +129,8 @@ struct Progress {
     damaged: Option<BTreeSet<FileName>>,
     /// The fingerprint of each base that the pieces have not reached.
     bases_ahead: BTreeMap<LogIndex, Fingerprint>,
+    /// Whether a member had another history when it was last asked. Others then supply the bases.
+    differs: BTreeMap<String, bool>,
 }
 
 impl Progress {
@@ -283,11 +285,14 @@ impl Archiver {
         // A member that lags must not hide that the others have released the next entry. If no
         // member was ahead at its last reply, the best one may be ahead by now.
         let ahead = members.iter().take_while(|(_, it)| it.applied.index > tail.index).count();
-        let behind = members.split_off(ahead.max(1));
+        let at_tail = members.iter().filter(|(_, it)| it.applied.index == tail.index).count();
+        members.truncate(ahead.max(1));
 
         let (mut failure, mut differing) = (None, 0);
         for (address, _) in &members {
-            match self.copy_from(link, address, tail).await {
+            let copied = self.copy_from(link, address, tail).await;
+            self.progress().differs.insert(address.clone(), matches!(copied, Err(Miss::Differs)));
+            match copied {
                 Ok(()) => return Ok(None),
                 Err(Miss::NoEntries) => {}
                 Err(Miss::Differs) => differing += 1,
@@ -295,10 +300,14 @@ impl Archiver {
                 Err(Miss::Folder(error)) => return Err(error),
             }
         }
+
+        // A member on an old disk image must not displace the others while they are idle.
+        if differing == members.len() && differing <= at_tail {
+            self.progress().gap_since = None;
+            return Ok(None);
+        }
         match failure {
             Some(why) => Err(ArchiveError::Other(why)),
-            // A member on an old disk image must not displace the others while they are idle.
-            None if differing == members.len() && differing <= behind.len() => Ok(None),
             None => self.handle_gap(tail, differing > 0),
         }
     }
@@ -423,10 +432,10 @@ impl Archiver {
         }
 
         // The base of another history must follow all files.
-        while differs && self.resume(true)? {}
+        let last = self.folder.list()?.0.into_keys().next_back().filter(|_| differs);
         let mut progress = self.progress();
-        progress.complete = progress.tail.take().unwrap_or(tail).index;
-        progress.next_listing = now;
+        progress.complete = last.map_or(tail.index, |name| name.last.max(tail.index));
+        (progress.tail, progress.next_listing, progress.differs) = (None, now, BTreeMap::new());
         Ok(Some(Event::Gap(tail.index)))
     }
 
@@ -490,6 +499,7 @@ impl Archiver {
         let mut members = self.members()?;
         let next = self.progress().tail.map(|tail| tail.index.next());
         let can_continue = members.iter().any(|(_, state)| Some(state.first) <= next);
+        members.sort_by_cached_key(|(at, _)| self.progress().differs.get(at) == Some(&true));
         let (address, state) = members.swap_remove(0);
         let removal = self.remove_old_chains(&all, &bases, state.applied.unix_ms, on_event);
 

@@ -241,7 +241,20 @@ fn one_member_with_another_history_causes_no_gap() {
     cluster.node("a").log = vec![(b"other".to_vec(), 1); 9];
     assert_eq!(cluster.seconds(&process, 1), []);
     assert_eq!(cluster.seconds(&process, 10), [], "the others have nothing new");
-    assert_eq!(cluster.chains(), [(1, 4)]);
+    cluster.skip_hours(25);
+    cluster.seconds(&process, 1);
+    assert_eq!(cluster.files(), [base(1), piece(2, 3), piece(4, 4), base(4)]);
+}
+
+#[test]
+fn lagging_members_do_not_prevent_the_base_of_another_history() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.archive_writes(&process, 2);
+    reset(&mut cluster, 1, 4);
+    ["b", "c"].into_iter().for_each(|address| cluster.node(address).log.truncate(2));
+    cluster.seconds(&process, 7);
+    assert_eq!(cluster.chains(), [(1, 3), (5, 5)]);
 }
 
 #[test]
