@@ -151,7 +151,7 @@ impl<'a, B: AsRef<[u8]> + ?Sized> Reader<'a, B> {
 }
 
 pub(super) fn put_u64s<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
-    out.extend_from_slice(words.map(u64::to_be_bytes).as_flattened());
+    words.iter().for_each(|word| out.extend_from_slice(&word.to_be_bytes()));
 }
 
 pub(super) fn put_u32s<const N: usize>(out: &mut Vec<u8>, words: [u32; N]) {

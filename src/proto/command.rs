@@ -163,6 +163,8 @@ impl<'a> From<Request<'a>> for Operation<'a> {
             Request::Hello(hello) => Self::Hello(hello),
             Request::Ping => Self::Ping,
             Request::Auth(auth) => Self::Auth(auth),
+            // Reserved keys begin with 0, so most keys need none of the next three comparisons.
+            Request::Get { key: key @ [1..=255, ..], snapshot } => Self::Get { key, snapshot },
             Request::Get { key, .. } if let Some(read) = BackupRead::of_key(key) => {
                 Self::Backup(read)
             }

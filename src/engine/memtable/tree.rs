@@ -518,7 +518,7 @@ fn child_for(arena: &Arena, inner: &Inner, key: &[u8], trailer: u64) -> usize {
 /// Reads one of every `line` values, so that their cache lines load in parallel. A binary search
 /// would wait for each of them in turn.
 fn touch<T: Copy + Into<u64>>(values: &[T], line: usize) {
-    let sum = values.iter().step_by(line).fold(0, |sum: u64, value| sum ^ (*value).into());
+    let sum = values.chunks(line).fold(0, |sum: u64, line| sum ^ line[0].into());
     std::hint::black_box(sum);
 }
 
