@@ -9,7 +9,7 @@ mod engine;
 mod raft;
 
 use crate::disks::slow_syncs;
-use crate::faults::{fall_behind, joined, move_leader};
+use crate::faults::{fall_behind, joined, move_leader, piece};
 use crate::load::client;
 use crate::rot::{of_kind, rot};
 use beach_crash::power::{FileSystem, Volume};
@@ -291,7 +291,14 @@ fn a_member_starts_without_its_first_segment(wrap: &[String]) {
     cluster.form();
     let early_segments = of_kind(&cluster.node(1).data, "rlog");
     fall_behind(&mut cluster, 3);
-    wait_until("the first segments are gone", || early_segments.iter().all(|it| !it.exists()));
+
+    // A few entries can leave node 3 behind, but only a full segment is removed.
+    let mut writer = client(&cluster.endpoints());
+    let are_gone = (0..1_000).any(|number| {
+        piece(&mut writer, number);
+        early_segments.iter().all(|it| !it.exists())
+    });
+    assert!(are_gone, "the first segments stay");
     keeps_its_cluster(&mut cluster, 1);
 }
 
