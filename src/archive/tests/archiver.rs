@@ -120,15 +120,20 @@ fn gap_is_reported_if_another_archiver_has_taken_the_base() {
     assert_eq!(cluster.seconds(&slow, 7), [Event::Gap(LogIndex(1))]);
 }
 
+/// Lets a day pass, and runs only the step for bases.
+fn take_daily_base(cluster: &mut Cluster, process: &Process) {
+    cluster.skip_hours(25);
+    cluster.report(&process.members, process.archiver.report());
+    finish(process.archiver.keep_bases(cluster, drop)).unwrap();
+}
+
 /// An archiver has stopped right after its daily base.
 fn base_ahead_of_its_pieces() -> Cluster {
     let mut cluster = Cluster::new();
     let process = cluster.follow();
     cluster.archive_writes(&process, 2);
     cluster.write(2);
-    cluster.skip_hours(25);
-    cluster.report(&process.members, process.archiver.report());
-    finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+    take_daily_base(&mut cluster, &process);
     assert_eq!(cluster.files(), [base(1), piece(2, 3), base(5)]);
     cluster
 }
@@ -146,9 +151,7 @@ fn restart_between_two_bases_and_the_first_piece_leaves_no_gap() {
     let mut cluster = Cluster::new();
     let process = cluster.follow();
     cluster.write(4);
-    cluster.skip_hours(25);
-    cluster.report(&process.members, process.archiver.report());
-    finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+    take_daily_base(&mut cluster, &process);
     assert_eq!(cluster.files(), [base(1), base(5)]);
     assert_eq!(cluster.seconds(&cluster.open(None, None), 7), []);
     assert_eq!(cluster.chains(), [(1, 5)]);
@@ -189,9 +192,7 @@ fn running_archiver_checks_its_own_base() {
     let mut cluster = Cluster::new();
     let process = cluster.follow();
     cluster.write(4);
-    cluster.skip_hours(25);
-    cluster.report(&process.members, process.archiver.report());
-    finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+    take_daily_base(&mut cluster, &process);
     reset(&mut cluster, 3, 4);
     cluster.seconds(&process, 14);
     assert_eq!(cluster.files(), [base(1), base(5), base(7)]);
@@ -217,9 +218,7 @@ fn piece_that_contradicts_a_base_is_refused_until_the_next_base() {
         let mut cluster = Cluster::new();
         let (fast, slow) = (cluster.follow(), cluster.follow());
         cluster.write(2);
-        cluster.skip_hours(25);
-        cluster.report(&fast.members, fast.archiver.report());
-        finish(fast.archiver.keep_bases(&mut cluster, drop)).unwrap();
+        take_daily_base(&mut cluster, &fast);
         reset(&mut cluster, 1, 0);
         cluster.archive_writes(&slow, writes);
         let why = cluster.archive().newest_chain().unwrap_err().to_string();
@@ -284,9 +283,7 @@ fn base_without_its_last_entry_causes_no_gap() {
     cluster.node("a").released = u64::MAX / 2;
     let process = cluster.follow();
     cluster.write(2);
-    cluster.skip_hours(25);
-    cluster.report(&process.members, process.archiver.report());
-    finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap();
+    take_daily_base(&mut cluster, &process);
     assert_eq!(cluster.seconds(&process, 7), []);
     assert_eq!(cluster.files(), [base(1), piece(2, 3), base(3)]);
     assert_eq!(cluster.chains(), [(1, 3)]);
