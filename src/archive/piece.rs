@@ -26,7 +26,7 @@ const ENTRIES: u8 = 2;
 pub struct Fingerprint(pub u64);
 
 impl Fingerprint {
-    /// The default, for an entry that was not available. It equals that of no entry.
+    /// The entry was not available. This value is the default, and matches no entry.
     pub const UNKNOWN: Self = Self(0);
 
     pub(crate) fn of(term: Term, payload: &[u8]) -> Self {

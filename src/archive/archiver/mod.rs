@@ -80,7 +80,7 @@ pub struct Options {
 /// What a step has done, as far as the operator should know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// No member's log continues the archive after this entry, so it goes on at a later base.
+    /// No member can supply the entries after this one, so the archive continues at a later base.
     Gap(LogIndex),
     /// The folder lacks a file before this entry, so it needs a new base.
     FileMissing(LogIndex),
@@ -110,7 +110,6 @@ impl Tail {
 }
 
 /// The state that the steps share.
-#[derive(Default)]
 struct Progress {
     /// `None` until the next base begins, if the folder is empty or the log has a gap.
     tail: Option<Tail>,
@@ -124,7 +123,7 @@ struct Progress {
     deferred_since: Option<Nanos>,
     gap_since: Option<Nanos>,
     next_listing: Nanos,
-    failed_bases: u32,
+    base_retries: Backoff,
     /// The files that a restore cannot use; `None` until the newest chain was checked.
     damaged: Option<BTreeSet<FileName>>,
     /// The fingerprint of each base that the pieces have not reached.
@@ -200,7 +199,20 @@ impl Archiver {
         clock: Arc<dyn Clock>,
         mut options: Options,
     ) -> Result<Self, ArchiveError> {
-        let progress = Progress { uploads: options.uploads.take(), ..Progress::default() }.into();
+        let progress = Mutex::new(Progress {
+            tail: None,
+            unbroken_after: LogIndex::ZERO,
+            complete: LogIndex::ZERO,
+            base: None,
+            uploads: options.uploads.take(),
+            deferred_since: None,
+            gap_since: None,
+            next_listing: Nanos::ZERO,
+            base_retries: BASE_RETRIES,
+            damaged: None,
+            bases_ahead: BTreeMap::new(),
+            differs: BTreeMap::new(),
+        });
         let archiver = Self { folder, members, clock, options, progress };
         archiver.folder.tidy()?;
         archiver.resume(true)?;
@@ -459,10 +471,12 @@ impl Archiver {
         let result = self.inspect(link, &mut on_event).await;
         let mut progress = self.progress();
         let pause = match result {
-            Ok(files) => LISTING_NS.0 + files as u64 * LISTING_NS.1,
-            Err(_) => BASE_RETRIES.delay_ns(progress.failed_bases),
+            Ok(files) => {
+                progress.base_retries.reset();
+                LISTING_NS.0 + files as u64 * LISTING_NS.1
+            }
+            Err(_) => progress.base_retries.next_ns(),
         };
-        progress.failed_bases = if result.is_ok() { 0 } else { progress.failed_bases + 1 };
         progress.next_listing = progress.next_listing.min(self.clock.now().plus(pause));
         result.map(drop)
     }
