@@ -163,6 +163,8 @@ pub enum IdentityError {
     /// The operating system failed.
     #[error(transparent)]
     Io(#[from] IoError),
+    #[error("{}: another process holds this lock: stop the beachd that runs on this directory first", path.display())]
+    Locked { path: PathBuf },
     #[error("{what}: {problem}")]
     BadSetting { what: &'static str, problem: String },
     #[error(

@@ -271,7 +271,7 @@ fn what_is_not_this_nodes_is_left_alone() {
     let host = open(&disk).unwrap();
     let before = files(&disk, dir);
     let error = rejoin(&disk, dir, NEW, &Stated::default()).unwrap_err();
-    assert!(matches!(error, RejoinError::Locked { .. }), "{error}");
+    assert!(matches!(error, RejoinError::Identity(IdentityError::Locked { .. })), "{error}");
     drop(host);
     let empty = SimDisk::new(1);
     let no_directory = rejoin(&empty, dir, NEW, &Stated::default()).unwrap_err();

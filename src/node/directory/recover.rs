@@ -79,8 +79,6 @@ pub enum RecoverError {
     /// The directory cannot be read or written.
     #[error(transparent)]
     Io(#[from] IoError),
-    #[error("{}: another process holds this lock: stop the beachd that runs on this directory first", path.display())]
-    Locked { path: PathBuf },
     /// The identity cannot be read, or something else is under way.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -213,7 +211,7 @@ impl Recovery {
                  --new-cluster-id NAME",
             ));
         }
-        let lock = identity::lock(&*env.disk, dir, |path| RecoverError::Locked { path })?;
+        let lock = identity::lock(&*env.disk, dir, |path| IdentityError::Locked { path })?;
         // 2. Choose the new identity. An interrupted run's choice is kept, because the log may name
         //    it already.
         let file = read_identity(&*env.disk, &path, settings)?;

@@ -46,8 +46,6 @@ pub enum RejoinError {
     /// The directory cannot be read or written.
     #[error(transparent)]
     Io(#[from] IoError),
-    #[error("{}: another process holds this lock: stop the beachd that runs on this directory first", path.display())]
-    Locked { path: PathBuf },
     /// It is another node's directory, or a newer beachd's.
     #[error(transparent)]
     Identity(#[from] IdentityError),
@@ -98,8 +96,8 @@ pub fn rejoin(
     new_incarnation: u64,
     stated: &Stated,
 ) -> Result<Rejoined, RejoinError> {
-    let _lock = match identity::lock(disk, dir, |path| RejoinError::Locked { path }) {
-        Err(RejoinError::Io(error)) if error.kind() == io::ErrorKind::NotFound => {
+    let _lock = match identity::lock(disk, dir, |path| IdentityError::Locked { path }) {
+        Err(IdentityError::Io(error)) if error.kind() == io::ErrorKind::NotFound => {
             return Err(RejoinError::NoData { dir: dir.into() });
         }
         lock => lock?,

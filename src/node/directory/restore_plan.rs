@@ -52,8 +52,6 @@ pub enum RestoreError {
          beachd without `restore` to use the existing data", dir.display()
     )]
     NotEmpty { dir: PathBuf, entry: String },
-    #[error("{}: another process holds this lock: stop the beachd that runs on this directory first", path.display())]
-    Locked { path: PathBuf },
     /// The new name or number is not valid.
     #[error(transparent)]
     Identity(#[from] IdentityError),

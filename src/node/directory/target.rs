@@ -22,7 +22,7 @@ use super::jump::DataEnd;
 use super::new_cluster::{self, initial_voter, only, shrink, voter};
 use super::restore_plan::{RestoreError, RestoreOptions, RestorePlan};
 use crate::Identity;
-use crate::identity::{self, IdentityFile, LOCK_NAME, NAME, Origin, PARTS};
+use crate::identity::{self, IdentityError, IdentityFile, LOCK_NAME, NAME, Origin, PARTS};
 use crate::replica::disk::files::remove_tree;
 use crate::replica::disk::first_entries::{FirstEntries, Prefix};
 use crate::replica::disk::region_dirs::{REGIONS_DIR, remove_parts};
@@ -70,7 +70,7 @@ impl<'a> Target<'a> {
         let is_new = !disk.exists(dir)?;
         Self::check(disk, plan)?;
         disk.create_dir_all(dir)?;
-        let _lock = identity::lock(disk, dir, |path| RestoreError::Locked { path })?;
+        let _lock = identity::lock(disk, dir, |path| IdentityError::Locked { path })?;
         // Another process may have used the directory before this one got the lock.
         let (identity, member) = Self::check(disk, plan)?;
         // The mark is written before any data, so no node starts from a partial restore, and the
