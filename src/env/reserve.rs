@@ -7,7 +7,7 @@
 //! that flushes and compactions can use it, but puts cannot.
 
 /// Decides from measurements of the free space whether the disk counts as full.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Reserve {
     bytes: u64,
     /// The bytes that the owner added to the reserve while space was low.

@@ -247,7 +247,7 @@ impl Monitor {
 }
 
 /// The slow log, the explained requests, and the monitors of one loop.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RequestRecords {
     /// The node's changes of role, which show whether a request has waited for an election.
     pub roles: Roles,
@@ -269,16 +269,7 @@ impl RequestRecords {
     /// Empty records for this node. `threshold` is in nanoseconds, and `u64::MAX` turns the slow
     /// log off.
     pub fn new(node: NodeId, threshold: u64) -> Self {
-        Self {
-            roles: Roles::default(),
-            node,
-            threshold,
-            seen: 0,
-            slow: VecDeque::new(),
-            explained: VecDeque::new(),
-            monitors: BTreeMap::new(),
-            monitored_keys: BTreeMap::new(),
-        }
+        Self { node, threshold, ..Self::default() }
     }
 
     /// Sets the latency, in nanoseconds, from which a request counts as slow.

@@ -96,7 +96,7 @@ pub(crate) fn is_put(batch: &BatchRef<'_>, txn: Option<&Txn>) -> bool {
 }
 
 /// The free space of the disk, and the state of the data directory.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Space {
     reserve: Reserve,
     /// The most space that the data has needed to be rewritten since the start.
@@ -199,29 +199,9 @@ impl Space {
         Self {
             reserve: Reserve::new(reserve_bytes),
             needed_bytes: LEAST_NEEDED_BYTES,
-            awaited: None,
-            wanted: None,
-            frees_for_put: false,
-            crowding: Pressure::default(),
-            flush: false,
-            was_checked: false,
-            log_full: false,
-            log_retry_at: Nanos::ZERO,
-            hard_state: None,
-            check: None,
-            next_check: Nanos::ZERO,
-            logged_bytes: 0,
-            all_logged_bytes: 0,
-            written_before_check: 0,
-            written_before_measurement: 0,
-            low_since: None,
-            is_low_for_long: false,
-            logged_while_low: 0,
             release_scans_below: reserve_bytes / 2,
-            releases_scans: false,
-            noted_read_only: false,
-            total_bytes: None,
             data_dir,
+            ..Self::default()
         }
     }
 
