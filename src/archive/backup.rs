@@ -12,18 +12,17 @@
 //!   bytes in two backups, wherever it begins.
 //! - Region 1 is first. END is written only after regions that cover all keys.
 
-use crate::piece::Fingerprint;
 use crate::record::{END, FileError, RecordReader, RecordWriter};
-use beachdb_base::archive::take_numbers;
+use beachdb_base::archive::{Fingerprint, take_numbers};
 use beachdb_base::backup::{BackupRead, LiveKey, PART_BYTES, RegionHead};
 use beachdb_base::hash::key_hash;
 use beachdb_base::region::KeyRange;
-use beachdb_base::{ClusterUid, RegionId, checksum};
+use beachdb_base::{ClusterUid, LogIndex, RegionId, checksum};
 use std::io::{self, Read, Write};
 
 /// The first bytes of every backup. The format version follows.
 pub const MAGIC: &[u8] = b"beachdb-backup";
-const VERSION: u16 = 3;
+const VERSION: u16 = 4;
 
 /// The head of a region, and a part of its sstables, in format 1.
 const REGION: u8 = 1;
@@ -43,8 +42,8 @@ pub struct Origin {
     pub uid: ClusterUid,
     /// In milliseconds since 1970.
     pub unix_ms: u64,
-    /// The fingerprint of the data's last entry. Only the base of an archive knows it.
-    pub last_entry: Fingerprint,
+    /// Of the log up to the data's last entry. Only the base of an archive has one.
+    pub fingerprint: Fingerprint,
 }
 
 /// The description of one region in a backup.
@@ -110,7 +109,8 @@ impl<W: Write> BackupWriter<W> {
         has_history: bool,
     ) -> io::Result<()> {
         assert_eq!(self.rest, Rest::Nothing, "the previous region is incomplete");
-        let origin = [origin.uid.0, origin.unix_ms, origin.last_entry.0].map(u64::to_be_bytes);
+        let Origin { uid, unix_ms, fingerprint } = origin;
+        let origin = [uid.0, unix_ms, fingerprint.origin.0, fingerprint.sum].map(u64::to_be_bytes);
         let kind = if has_history { TABLES } else { LIVE };
         self.records.add(kind, &[origin.concat(), head.encode()].concat())?;
         self.regions.push((head.region, head.range.clone()));
@@ -241,9 +241,14 @@ impl<R: Read> BackupReader<R> {
         let origin = match (kind, self.records.is_chained) {
             (REGION, true) => None,
             (TABLES | LIVE, false) if let Some([uid, unix_ms]) = take_numbers(&mut payload) => {
-                let last = (self.records.version > 2).then(|| take_numbers(&mut payload)).flatten();
-                let last_entry = last.map_or(Fingerprint::UNKNOWN, |[hash]| Fingerprint(hash));
-                Some(Origin { uid: ClusterUid(uid), unix_ms, last_entry })
+                let numbers = match self.records.version {
+                    2 => Some([0, 0]),
+                    3 => take_numbers(&mut payload).map(|[_unused]| [0, 0]),
+                    _ => take_numbers(&mut payload),
+                };
+                let [origin, sum] = numbers.ok_or(self.records.damaged("a fingerprint"))?;
+                let fingerprint = Fingerprint { origin: LogIndex(origin), sum };
+                Some(Origin { uid: ClusterUid(uid), unix_ms, fingerprint })
             }
             _ => return Err(self.records.damaged("a region or the end")),
         };

@@ -4,11 +4,12 @@
 //! - Every file of a [`Chain`] was read to its end, so a restore knows its result before it writes
 //!   anything.
 //! - A chain has every entry from its base to its end. Where its files overlap, they are equal.
+//! - Its entries lead from the [`Fingerprint`] of its base to that of each piece.
 //! - A damaged file is bypassed only if other files have its entries. It is always reported.
 
 use crate::folder::{ArchiveError, Base, FileName, Folder, Input, Listing};
-use crate::piece::{Fingerprint, PieceReader};
-use beachdb_base::archive::Position;
+use crate::piece::PieceReader;
+use beachdb_base::archive::{Fingerprint, Position};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::raft_message::Entry;
 use beachdb_base::timeline::{Choice, Moment, TimeMark, TimelineView, show_time};
@@ -241,7 +242,6 @@ impl Archive {
             if name.first() > chain.end.index.next() || enough(chain.end) {
                 break;
             }
-            let is_new = name.last > chain.end.index;
             let added = match self.scan(name, &chain) {
                 Ok(added) => added,
                 Err(error) => {
@@ -250,14 +250,20 @@ impl Archive {
                 }
             };
             self.checked.insert(name, None);
-            if added.contradicts_base {
-                return Err(different_histories(base, name, base.last));
-            }
             if let Some(last) = chain.pieces.last().filter(|last| name.first() <= last.last) {
                 self.compare(name, *last, &mut last_piece)?;
             }
 
-            if is_new {
+            // Files of the earlier formats have no fingerprints.
+            let is_known =
+                name.last >= chain.end.index && chain.end.fingerprint != Fingerprint::default();
+            if is_known && added.fingerprint.contradicts(added.end.fingerprint) {
+                let earlier = *chain.pieces.last().unwrap_or(&base);
+                return Err(different_histories(earlier, name, chain.end.index));
+            }
+            if name.last > chain.end.index
+                && added.fingerprint.origin == added.end.fingerprint.origin
+            {
                 chain.pieces.push(name);
                 chain.end = added.end;
                 chain.marks.extend(added.marks);
@@ -272,17 +278,17 @@ impl Archive {
     /// Reads a whole piece, and returns what it adds to `chain`.
     fn scan(&self, name: FileName, chain: &Chain) -> Result<Addition, ArchiveError> {
         let mut piece = self.folder.open_piece(name)?;
-        let mut added = Addition { end: piece.head().end, ..Addition::default() };
-        let Base { position, last_entry, .. } = chain.base;
+        let (end, fingerprint) = (piece.head().end, chain.end.fingerprint);
+        let mut added = Addition { end, fingerprint, marks: Vec::new(), members: None };
         while let Some(entry) = self.next_entry(name, &mut piece)? {
-            if entry.index == position.index && last_entry != Fingerprint::UNKNOWN {
-                added.contradicts_base = last_entry != Fingerprint::of(entry.term, &entry.payload);
+            if entry.index <= chain.end.index {
+                continue;
             }
+            added.fingerprint.add(entry.index, &entry.payload);
 
             // The replay reports an entry that is no batch.
             let Ok(batch) = BatchRef::parse(&entry.payload) else { continue };
             match batch.internal() {
-                _ if entry.index <= chain.end.index => {}
                 Some(Op::NoOp) => added.marks.extend(batch.time_mark()),
                 Some(Op::Membership(bytes)) if let Ok(members) = Membership::decode(bytes) => {
                     added.members = Some((entry.index, members));
@@ -336,10 +342,10 @@ fn different_histories(one: FileName, other: FileName, index: LogIndex) -> Archi
 }
 
 /// What a piece adds to a chain.
-#[derive(Default)]
 struct Addition {
-    contradicts_base: bool,
     end: Position,
+    /// That of the chain, with the new entries.
+    fingerprint: Fingerprint,
     marks: Vec<TimeMark>,
     members: Option<(LogIndex, Membership)>,
 }

@@ -14,7 +14,7 @@
 //!   only those of a dead archiver.
 
 use crate::backup::{BackupReader, Origin, Section};
-use crate::piece::{Fingerprint, PieceReader};
+use crate::piece::PieceReader;
 use crate::record::{FileError, FileReader};
 use beachdb_base::archive::Position;
 use beachdb_base::{ClusterUid, LogIndex};
@@ -139,8 +139,6 @@ impl Listing {
 pub struct Base {
     /// Its state.
     pub position: Position,
-    /// The fingerprint of the entry at its position.
-    pub last_entry: Fingerprint,
     /// Its only region.
     pub section: Section,
 }
@@ -266,9 +264,9 @@ impl Folder {
             BackupReader::open(self.input(name)?).map_err(|it| self.error(name, it))?;
         let is_whole = section.head.range.end.is_empty();
         let origin = section.origin.filter(|origin| origin.uid == self.uid && is_whole);
-        let Origin { uid, unix_ms, last_entry } = origin.ok_or(self.error(name, MISPLACED))?;
-        let position = Position { uid, index: name.last, revision: section.head.last_seq, unix_ms };
-        Ok(Base { position, last_entry, section })
+        let Origin { uid, unix_ms, fingerprint } = origin.ok_or(self.error(name, MISPLACED))?;
+        let (index, revision) = (name.last, section.head.last_seq);
+        Ok(Base { position: Position { uid, index, revision, unix_ms, fingerprint }, section })
     }
 
     /// Reads a whole file, and checks its checksums.

@@ -7,32 +7,17 @@
 //! Invariant: a reader returns an entry only after it has checked the entry's record.
 
 use crate::record::{END, FileError, RecordReader, RecordWriter};
+use beachdb_base::LogIndex;
 use beachdb_base::archive::{Position, take_entry, take_numbers};
-use beachdb_base::hash::key_hash;
 use beachdb_base::raft_message::Entry;
-use beachdb_base::{LogIndex, Term};
 use bytes::Bytes;
 use std::io::{self, Read, Write};
 
 const MAGIC: &[u8] = b"beachdb-piece";
-const VERSION: u16 = 1;
+const VERSION: u16 = 2;
 
 const HEAD: u8 = 1;
 const ENTRIES: u8 = 2;
-
-/// The hash of an entry. A cluster that was reset to old disk images keeps its uid and repeats its
-/// terms, so only the batch tells its new entries from the lost ones.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Fingerprint(pub u64);
-
-impl Fingerprint {
-    /// The entry was not available. This value is the default, and matches no entry.
-    pub const UNKNOWN: Self = Self(0);
-
-    pub(crate) fn of(term: Term, payload: &[u8]) -> Self {
-        Self(key_hash(payload).wrapping_add(term.0))
-    }
-}
 
 /// The entries that a piece has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,6 +67,10 @@ impl<R: Read> PieceReader<R> {
     pub fn open(input: R) -> Result<Self, FileError> {
         let mut records = RecordReader::open(input, MAGIC, VERSION)?;
         let kind = records.next()?;
+        if records.version == 1 {
+            // Its position has no fingerprint.
+            records.payload.extend([0; 16]);
+        }
         let mut payload = &records.payload[..];
         let head = match (kind, take_numbers(&mut payload), Position::take(&mut payload)) {
             (HEAD, Some([first]), Some(end))

@@ -8,8 +8,7 @@ use crate::archiver::{Archiver, Event, Link, Members, Options, PIECE_NS, Uploads
 use crate::backup::Origin;
 use crate::chain::Archive;
 use crate::folder::{ArchiveError, FileName, Folder};
-use crate::piece::Fingerprint;
-use beachdb_base::archive::{ArchiveRead, LogState, Position, Report, put_entry};
+use beachdb_base::archive::{ArchiveRead, Fingerprint, LogState, Position, Report, put_entry};
 use beachdb_base::backup::{BackupRead, RegionHead};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::KeyRange;
@@ -22,8 +21,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-pub const ORIGIN: Origin =
-    Origin { uid: ClusterUid(7), unix_ms: 1_800_000_000_000, last_entry: Fingerprint(5) };
+pub const ORIGIN: Origin = Origin {
+    uid: ClusterUid(7),
+    unix_ms: 1_800_000_000_000,
+    fingerprint: Fingerprint { origin: LogIndex(2), sum: 5 },
+};
 const HOUR_MS: u64 = 3_600_000;
 const BASE_BYTES: usize = 1_000;
 
@@ -62,6 +64,8 @@ struct Node {
     log: Vec<(Vec<u8>, u64)>,
     /// The log is released up to this entry.
     released: u64,
+    /// Of its fingerprint.
+    origin: u64,
     is_up: bool,
     is_split: bool,
     has_leader: bool,
@@ -70,6 +74,14 @@ struct Node {
 impl Node {
     fn revision(&self) -> u64 {
         self.log.last().map_or(0, |(_, revision)| *revision)
+    }
+
+    fn fingerprint(&self) -> Fingerprint {
+        let mut fingerprint = Fingerprint { origin: LogIndex(self.origin), sum: 0 };
+        for (index, (payload, _)) in (1..).zip(&self.log).skip(self.origin as usize) {
+            fingerprint.add(LogIndex(index), payload);
+        }
+        fingerprint
     }
 }
 
@@ -89,14 +101,14 @@ impl Link for Cluster {
             index: LogIndex(node.log.len() as u64),
             revision: SequenceNumber(node.revision()),
             unix_ms: self.clock.wall_ms().unwrap(),
+            fingerprint: node.fingerprint(),
         };
 
         let mut reply = Vec::new();
         match (ArchiveRead::of_key(&key), BackupRead::of_key(&key)) {
             (Some(ArchiveRead::Report(_)), _) => {
                 let Node { is_split, has_leader, .. } = *node;
-                let (first, members) = (LogIndex(node.released + 1), Vec::new());
-                reply = LogState { applied, first, has_leader, is_split, members }.encode();
+                reply = LogState { applied, has_leader, is_split, members: Vec::new() }.encode();
             }
             (Some(ArchiveRead::Entries { from, .. }), _) if from.0 <= node.released => {}
             // A page has two entries, so most pieces need several.
@@ -130,6 +142,7 @@ impl Cluster {
             uid: ORIGIN.uid,
             log: Vec::new(),
             released: 0,
+            origin: 0,
             is_up: true,
             is_split: false,
             has_leader: true,

@@ -3,6 +3,7 @@
 //! Layout: `proto-spec/archive.md`.
 
 use crate::batch::RESERVED_KEY_PREFIX;
+use crate::hash::key_hash;
 use crate::reader::Reader;
 use crate::{ClusterUid, LogIndex, SequenceNumber, Term, varint};
 
@@ -86,6 +87,30 @@ pub fn take_numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
     Some(std::array::from_fn(|at| u64::from_be_bytes(numbers[at])))
 }
 
+/// A running sum over the entries of a log. A cluster that was reset to old disk images keeps its
+/// uid, and repeats its terms and revisions, so only this sum tells its two histories apart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Fingerprint {
+    /// The sum covers the entries after this one. Sums with different origins prove nothing.
+    pub origin: LogIndex,
+    /// Modulo 2^64.
+    pub sum: u64,
+}
+
+impl Fingerprint {
+    /// Adds the next entry. The odd factor makes the sum depend on the order of the entries.
+    #[inline]
+    pub fn add(&mut self, index: LogIndex, payload: &[u8]) {
+        self.sum = self.sum.wrapping_add(key_hash(payload).wrapping_mul(index.0 << 1 | 1));
+    }
+
+    /// Whether two fingerprints of the same index prove that the logs differ.
+    #[must_use]
+    pub fn contradicts(self, other: Self) -> bool {
+        self.origin == other.origin && self.sum != other.sum
+    }
+}
+
 /// The state of a cluster after one entry of its log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
@@ -97,20 +122,25 @@ pub struct Position {
     pub revision: SequenceNumber,
     /// It was a node's last applied entry at this time, in milliseconds since 1970.
     pub unix_ms: u64,
+    /// Of the log up to the entry.
+    pub fingerprint: Fingerprint,
 }
 
 impl Position {
     /// Its bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        [self.uid.0, self.index.0, self.revision.0, self.unix_ms].map(u64::to_be_bytes).concat()
+        let Self { uid, index, revision, unix_ms, fingerprint: Fingerprint { origin, sum } } =
+            *self;
+        [uid.0, index.0, revision.0, unix_ms, origin.0, sum].map(u64::to_be_bytes).concat()
     }
 
     /// Takes a position from the front of `bytes`.
     pub fn take(bytes: &mut &[u8]) -> Option<Self> {
-        let [uid, index, revision, unix_ms] = take_numbers(bytes)?;
+        let [uid, index, revision, unix_ms, origin, sum] = take_numbers(bytes)?;
         let (index, revision) = (LogIndex(index), SequenceNumber(revision));
-        Some(Self { uid: ClusterUid(uid), index, revision, unix_ms })
+        let fingerprint = Fingerprint { origin: LogIndex(origin), sum };
+        Some(Self { uid: ClusterUid(uid), index, revision, unix_ms, fingerprint })
     }
 }
 
@@ -119,8 +149,6 @@ impl Position {
 pub struct LogState {
     /// Its last applied entry.
     pub applied: Position,
-    /// The first entry that its log still has.
-    pub first: LogIndex,
     /// Whether it knows a leader.
     pub has_leader: bool,
     /// Whether the cluster has several regions.
@@ -134,7 +162,6 @@ impl LogState {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.applied.encode();
-        out.extend(self.first.0.to_be_bytes());
         out.push((u8::from(self.has_leader) * HAS_LEADER) | (u8::from(self.is_split) * IS_SPLIT));
         for address in &self.members {
             varint::put_slice(&mut out, address.as_bytes());
@@ -146,7 +173,6 @@ impl LogState {
     #[must_use]
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let applied = Position::take(&mut bytes)?;
-        let [first] = take_numbers(&mut bytes)?;
         let mut r = Reader::new(bytes);
         let flags = r.byte().ok()?;
         let mut members = Vec::new();
@@ -154,7 +180,7 @@ impl LogState {
             members.push(str::from_utf8(r.slice(|_| Ok(())).ok()?).ok()?.to_owned());
         }
         let (has_leader, is_split) = (flags & HAS_LEADER != 0, flags & IS_SPLIT != 0);
-        Some(Self { applied, first: LogIndex(first), has_leader, is_split, members })
+        Some(Self { applied, has_leader, is_split, members })
     }
 }
 
@@ -191,9 +217,9 @@ mod tests {
     #[test]
     fn state_round_trips() {
         let (index, revision) = (LogIndex(9), SequenceNumber(12));
+        let fingerprint = Fingerprint { origin: LogIndex(4), sum: u64::MAX };
         let state = LogState {
-            applied: Position { uid: ClusterUid(7), index, revision, unix_ms: 1_000 },
-            first: LogIndex(4),
+            applied: Position { uid: ClusterUid(7), index, revision, unix_ms: 1_000, fingerprint },
             has_leader: false,
             is_split: true,
             members: vec!["a:1".into(), "b:2".into()],

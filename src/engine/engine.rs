@@ -501,6 +501,12 @@ impl Engine {
         self.cx.versions.durable().applied
     }
 
+    /// The last entry that is in sstables or in a frozen memtable.
+    #[must_use]
+    pub fn frozen_index(&self) -> LogIndex {
+        self.cx.memtables.frozen().back().map_or(self.flushed_applied().0, |it| it.applied.0)
+    }
+
     /// The owner may release the log up to this entry. It is [`Engine::flushed_applied`], or 0
     /// after an open on a full disk, while a power loss could still revert the manifest.
     #[must_use]

@@ -65,7 +65,7 @@ pub(super) fn used() -> SimDisk {
     disk
 }
 
-/// Every file under `dir` but locks, with length and sum, by its path inside `dir`.
+/// Every file under `dir` but locks and notes, with length and sum, by its path inside `dir`.
 pub(super) fn files(disk: &SimDisk, dir: &Path) -> BTreeMap<String, (usize, u32)> {
     let mut out = BTreeMap::new();
     for entry in disk.list(dir).unwrap() {
@@ -75,7 +75,7 @@ pub(super) fn files(disk: &SimDisk, dir: &Path) -> BTreeMap<String, (usize, u32)
             out.extend(
                 inside.into_iter().map(|(name, bytes)| (format!("{}/{name}", entry.name), bytes)),
             );
-        } else if entry.name != "LOCK" {
+        } else if entry.name != "LOCK" && entry.name != "CHECKSUM" {
             let bytes = disk.read_file(&path).unwrap();
             out.insert(entry.name, (bytes.len(), checksum::crc32c(&bytes)));
         }

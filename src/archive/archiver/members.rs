@@ -113,11 +113,14 @@ impl Members {
         known.cluster
     }
 
-    /// The nodes of a cluster that have replied recently, the most advanced one first.
+    /// The nodes of a cluster that have replied recently, the most advanced one first. Those that
+    /// know a leader hide the others, which may have another history.
     pub(super) fn of(&self, uid: ClusterUid) -> Vec<(String, LogState)> {
         let known = self.known();
         let own = known.recent(self.clock.now()).filter(|(_, state)| state.applied.uid == uid);
         let mut nodes: Vec<_> = own.map(|(at, state)| (at.clone(), state.clone())).collect();
+        let is_led = nodes.iter().any(|(_, state)| state.has_leader);
+        nodes.retain(|(_, state)| state.has_leader || !is_led);
         nodes.sort_by_key(|(_, state)| Reverse(state.applied.index));
         nodes
     }

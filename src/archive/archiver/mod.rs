@@ -17,8 +17,8 @@
 //! - A piece ends at a state that a node has described. It therefore knows its last revision, and
 //!   never contains a split.
 //! - Each piece continues the previous one, or begins at a base. Only a gap causes the latter.
-//! - No piece is stored from a log that contradicts the [`Fingerprint`] of the tail, or of a base
-//!   that the piece reaches. Such a log has another history, so it counts as a gap.
+//! - A piece is stored only if its entries lead from the tail's [`Fingerprint`] to that of the
+//!   node. Any other log may have another history, so it counts as a gap.
 //! - [`Report::archived`] covers only durable files that a restore can reach from a base.
 
 mod members;
@@ -29,13 +29,13 @@ pub use uploads::Uploads;
 
 use crate::backup::{BackupWriter, Origin};
 use crate::folder::{ArchiveError, Base, FileName, Folder, Listing};
-use crate::piece::{Fingerprint, PieceHead, PieceWriter};
-use beachdb_base::archive::{ArchiveRead, LogState, Position, Report, take_entry};
+use crate::piece::{PieceHead, PieceWriter};
+use beachdb_base::archive::{ArchiveRead, Fingerprint, LogState, Position, Report, take_entry};
 use beachdb_base::backoff::Backoff;
 use beachdb_base::backup::{BackupRead, RegionHead};
 use beachdb_base::batch::BatchRef;
 use beachdb_base::lease::{LeaseChange, Renewals};
-use beachdb_base::{LogIndex, Nanos, SequenceNumber, planted};
+use beachdb_base::{LogIndex, Nanos, planted};
 use beachdb_env::Clock;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +53,7 @@ const GAP_NS: u64 = 5_000_000_000;
 const LISTING_NS: (u64, u64) = (5_000_000_000, 1_000_000);
 /// A base begins with a flush at the node, so a failed one is repeated less and less often.
 const BASE_RETRIES: Backoff = Backoff::from_nanos(500_000_000, 60_000_000_000);
+const UNPROVEN: &str = "may have another history of the cluster";
 
 /// The connections of one step.
 pub trait Link {
@@ -94,25 +95,11 @@ pub enum Event {
     Split,
 }
 
-/// The last entry in the folder.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Tail {
-    index: LogIndex,
-    revision: SequenceNumber,
-    /// `None` if this run has taken the base, and the node lacked the entry.
-    entry: Option<Fingerprint>,
-}
-
-impl Tail {
-    const fn new(position: Position, entry: Fingerprint) -> Self {
-        Self { index: position.index, revision: position.revision, entry: Some(entry) }
-    }
-}
-
 /// The state that the steps share.
 struct Progress {
-    /// `None` until the next base begins, if the folder is empty or the log has a gap.
-    tail: Option<Tail>,
+    /// The state after the folder's last entry. If the folder is empty or the log has a gap, it is
+    /// `None` until the next base begins.
+    tail: Option<Position>,
     /// The pieces have every entry from here to the tail.
     unbroken_after: LogIndex,
     /// The entries from the tail to here only advance the lease clock.
@@ -128,8 +115,8 @@ struct Progress {
     damaged: Option<BTreeSet<FileName>>,
     /// The fingerprint of each base that the pieces have not reached.
     bases_ahead: BTreeMap<LogIndex, Fingerprint>,
-    /// Whether a member had another history when it was last asked. Others then supply the bases.
-    differs: BTreeMap<String, bool>,
+    /// The member that has last shown the tail's history. It supplies the bases.
+    source: Option<String>,
 }
 
 impl Progress {
@@ -138,14 +125,14 @@ impl Progress {
             Some(uploads) => uploads.newest_chain(),
             None => self.base.map(|base| (base, None)),
         };
-        match chain {
+        match self.tail.and(chain) {
             None => LogIndex::ZERO,
             Some((base, _)) if base < self.unbroken_after => base,
             Some((base, uploaded)) => base.max(uploaded.unwrap_or(self.complete)),
         }
     }
 
-    fn advance(&mut self, tail: Tail) {
+    fn advance(&mut self, tail: Position) {
         (self.tail, self.complete) = (Some(tail), tail.index);
         (self.deferred_since, self.gap_since) = (None, None);
         self.bases_ahead.retain(|index, _| *index > tail.index);
@@ -173,7 +160,7 @@ impl Progress {
 enum Miss {
     /// Its log lacks the next entry.
     NoEntries,
-    /// Its log has another history than the archive.
+    /// Its fingerprint does not follow from the archive.
     Differs,
     /// It has not replied, or has refused.
     NoReply(String),
@@ -211,7 +198,7 @@ impl Archiver {
             base_retries: BASE_RETRIES,
             damaged: None,
             bases_ahead: BTreeMap::new(),
-            differs: BTreeMap::new(),
+            source: None,
         });
         let archiver = Self { folder, members, clock, options, progress };
         archiver.folder.tidy()?;
@@ -251,29 +238,25 @@ impl Archiver {
         let listing = self.folder.list()?;
         let piece = listing.pieces().rev().find_map(|name| self.end_of(name).ok());
         let later = listing.bases().filter(|name| piece.is_none_or(|end| end.index < name.last));
-        let bases: Vec<Tail> = later.filter_map(|name| self.end_of(name).ok()).collect();
+        let bases: Vec<Position> = later.filter_map(|name| self.end_of(name).ok()).collect();
 
         let mut progress = self.progress();
-        let is_ahead = |end: &&Tail| progress.tail.is_none_or(|tail| tail.index < end.index);
+        let is_ahead = |end: &&Position| progress.tail.is_none_or(|tail| tail.index < end.index);
         let mut ends = piece.iter().chain(bases.iter().filter(|_| may_skip));
         let Some(&end) = ends.find(is_ahead) else { return Ok(false) };
-        progress.bases_ahead.extend(bases.iter().filter_map(|it| Some((it.index, it.entry?))));
+        progress.bases_ahead.extend(bases.iter().map(|base| (base.index, base.fingerprint)));
         progress.advance(end);
         progress.unbroken_after = listing.unbroken_after(end.index);
         listing.0.keys().for_each(|name| progress.add_file(*name));
         Ok(true)
     }
 
-    fn end_of(&self, name: FileName) -> Result<Tail, ArchiveError> {
+    fn end_of(&self, name: FileName) -> Result<Position, ArchiveError> {
         if name.is_base() {
-            return self.folder.base(name).map(|base| Tail::new(base.position, base.last_entry));
+            return self.folder.base(name).map(|base| base.position);
         }
-        let (mut piece, mut last) = (self.folder.open_piece(name)?, None);
-        while let Some(entry) = piece.next_entry().map_err(|it| self.folder.error(name, it))? {
-            last = Some(entry);
-        }
-        let last = last.expect("a piece has an entry");
-        Ok(Tail::new(piece.head().end, Fingerprint::of(last.term, &last.payload)))
+        self.folder.check(name)?;
+        Ok(self.folder.open_piece(name)?.head().end)
     }
 
     /// The members that reply, the most advanced one first. It is an error if there are none.
@@ -288,7 +271,7 @@ impl Archiver {
 
     /// Stores the entries that were committed since the last piece.
     pub async fn copy_piece(&self, link: &mut impl Link) -> Result<Option<Event>, ArchiveError> {
-        let mut members = self.members()?;
+        let members = self.members()?;
         if members.iter().any(|(_, state)| state.is_split) {
             return Ok(Some(Event::Split));
         }
@@ -296,38 +279,43 @@ impl Archiver {
 
         // A member that lags must not hide that the others have released the next entry. If no
         // member was ahead at its last reply, the best one may be ahead by now.
-        let ahead = members.iter().take_while(|(_, it)| it.applied.index > tail.index).count();
-        let at_tail = members.iter().filter(|(_, it)| it.applied.index == tail.index).count();
-        members.truncate(ahead.max(1));
+        let (idle, mut asked): (Vec<_>, Vec<_>) =
+            members.iter().partition(|(_, state)| is_same(state.applied, tail));
+        let ahead = asked.iter().take_while(|(_, it)| it.applied.index >= tail.index).count();
+        asked.truncate(ahead.max(idle.is_empty().into()));
 
-        let (mut failure, mut differing) = (None, 0);
-        for (address, _) in &members {
-            let copied = self.copy_from(link, address, tail).await;
-            self.progress().differs.insert(address.clone(), matches!(copied, Err(Miss::Differs)));
-            match copied {
-                Ok(()) => return Ok(None),
+        // A member with another history must not displace the others while they are idle.
+        let best = idle.iter().min_by_key(|(_, it)| it.applied.fingerprint != tail.fingerprint);
+        asked.extend(best.filter(|_| asked.len() <= idle.len()));
+
+        let (mut failure, mut differs) = (None, false);
+        for (address, state) in asked {
+            match self.copy_from(link, address, tail).await {
+                Ok(()) => {
+                    let mut progress = self.progress();
+                    (progress.source, progress.gap_since) = (Some(address.clone()), None);
+                    return Ok(None);
+                }
                 Err(Miss::NoEntries) => {}
-                Err(Miss::Differs) => differing += 1,
+                Err(Miss::Differs) if state.has_leader => differs = true,
+                Err(Miss::Differs) => failure = Some(format!("{address} {UNPROVEN}")),
                 Err(Miss::NoReply(why)) => failure = Some(why),
                 Err(Miss::Folder(error)) => return Err(error),
             }
         }
-
-        // A member on an old disk image must not displace the others while they are idle.
-        if differing == members.len() && differing <= at_tail {
-            self.progress().gap_since = None;
-            return Ok(None);
-        }
-        match failure {
-            Some(why) => Err(ArchiveError::Other(why)),
-            None => self.handle_gap(tail, differing > 0),
-        }
+        self.progress().source = None;
+        failure.map_or_else(|| self.handle_gap(tail, differs), |why| Err(ArchiveError::Other(why)))
     }
 
-    async fn copy_from(&self, link: &mut impl Link, address: &str, tail: Tail) -> Result<(), Miss> {
+    async fn copy_from(
+        &self,
+        link: &mut impl Link,
+        address: &str,
+        tail: Position,
+    ) -> Result<(), Miss> {
         // 1. The piece ends at the node's present state.
         let state = self.members.report(link, address, self.report()).await;
-        let LogState { applied: end, first, is_split, .. } = state.map_err(Miss::NoReply)?;
+        let LogState { applied: end, is_split, .. } = state.map_err(Miss::NoReply)?;
         if end.uid != self.folder.uid() || is_split {
             return Err(Miss::NoReply(format!("{address} has left the cluster, or was split")));
         }
@@ -338,32 +326,35 @@ impl Archiver {
                 end.index, tail.index
             )));
         }
-        if end.index == tail.index {
+        if is_same(end, tail) {
             return Ok(());
         }
+        if end.index == tail.index || end.fingerprint.origin != tail.fingerprint.origin {
+            return Err(Miss::Differs);
+        }
 
-        // 2. The first page repeats the last archived entry, which the node keeps for this purpose.
-        let mut fetch = async |from: LogIndex| {
-            let read = ArchiveRead::Entries { uid: end.uid, from, through: end.index };
+        // 2. The entries must lead to the node's fingerprint, and to that of each base on the way.
+        let bases = self.progress().bases_ahead.clone();
+        let (mut last, mut fingerprint) = (tail.index, tail.fingerprint);
+        let mut next_page = async || {
+            let read = ArchiveRead::Entries { uid: end.uid, from: last.next(), through: end.index };
             let page = link.get(address, read.key()).await.map_err(Miss::NoReply)?;
-            if page.is_empty() { Err(Miss::NoEntries) } else { Ok(page) }
-        };
-        let mut page = Bytes::new();
-        if tail.entry.is_some() && first <= tail.index {
-            match fetch(tail.index).await {
-                Ok(whole) => {
-                    let same = first_entry(&whole).filter(|(entry, _)| Some(*entry) == tail.entry);
-                    page = whole.slice_ref(same.ok_or(Miss::Differs)?.1);
+            let mut rest = &page[..];
+            loop {
+                let (_, payload) = take_entry(&mut rest).ok_or(Miss::NoEntries)?;
+                last = last.next();
+                fingerprint.add(last, payload);
+                let is_other = bases.get(&last).is_some_and(|it| it.contradicts(fingerprint));
+                if is_other || (last >= end.index && fingerprint != end.fingerprint) {
+                    return Err(Miss::Differs);
                 }
-                // The node has released the entry since its reply.
-                Err(Miss::NoEntries) => {}
-                Err(miss) => return Err(miss),
+                if rest.is_empty() {
+                    return Ok((page, last == end.index));
+                }
             }
-        }
+        };
+        let (mut page, mut is_last) = next_page().await?;
         let head = PieceHead { first: tail.index.next(), end };
-        if page.is_empty() {
-            page = fetch(head.first).await?;
-        }
 
         // 3. A cluster with leases logs its clock even while no data changes.
         if end.revision == tail.revision && self.defers(&page, head) {
@@ -373,29 +364,13 @@ impl Archiver {
         // 4. The pages go straight to the file, so a long piece needs no extra memory.
         let name = FileName::piece(head.first, end.index);
         let not_written = |error| Miss::Folder(self.folder.error(name, error));
-        let invalid = || Miss::NoReply(format!("{address} has sent invalid entries"));
         let file = self.folder.create(name, self.options.writer);
         let file = file.map_err(|error| Miss::Folder(error.into()))?;
         let mut writer = PieceWriter::new(file, head).map_err(not_written)?;
-        let (bases, mut last) = (self.progress().bases_ahead.clone(), tail.index);
-        let mut entry = Fingerprint::UNKNOWN;
-        loop {
-            let mut rest = &page[..];
-            while !rest.is_empty() {
-                (entry, rest) = first_entry(rest).ok_or_else(invalid)?;
-                last = last.next();
-                if bases.get(&last).is_some_and(|of_base| *of_base != entry) {
-                    return Err(Miss::Differs);
-                }
-            }
+        writer.add(&page).map_err(not_written)?;
+        while !is_last {
+            (page, is_last) = next_page().await?;
             writer.add(&page).map_err(not_written)?;
-            if last >= end.index {
-                break;
-            }
-            page = fetch(last.next()).await?;
-        }
-        if last != end.index {
-            return Err(invalid());
         }
 
         // 5. The members may release the entries only after the piece is durable. If the file of
@@ -404,7 +379,7 @@ impl Archiver {
         let tail = match published {
             Ok(false) => self.end_of(name).map_err(Miss::Folder)?,
             Err(error) if !planted!(ArchiveSkipsPiece) => return Err(Miss::Folder(error.into())),
-            _ => Tail::new(end, entry),
+            _ => end,
         };
         let mut progress = self.progress();
         progress.advance(tail);
@@ -425,12 +400,12 @@ impl Archiver {
         }
 
         let (mut progress, now) = (self.progress(), self.clock.now());
-        (progress.complete, progress.gap_since) = (head.end.index, None);
+        progress.complete = head.end.index;
         now.since(*progress.deferred_since.get_or_insert(now)) < CLOCK_DELAY_NS
     }
 
-    /// No member that replies can continue `tail`. With `differs`, one has another history.
-    fn handle_gap(&self, tail: Tail, differs: bool) -> Result<Option<Event>, ArchiveError> {
+    /// No member that replies can continue `tail`. With `differs`, one may have another history.
+    fn handle_gap(&self, tail: Position, differs: bool) -> Result<Option<Event>, ArchiveError> {
         // A faster archiver of the same folder may have let the members release the entries.
         let now = self.clock.now();
         let since = *self.progress().gap_since.get_or_insert(now);
@@ -444,10 +419,10 @@ impl Archiver {
         }
 
         // The base of another history must follow all files.
-        let last = self.folder.list()?.0.into_keys().next_back().filter(|_| differs);
+        let last = if differs { self.folder.list()?.0.into_keys().next_back() } else { None };
         let mut progress = self.progress();
         progress.complete = last.map_or(tail.index, |name| name.last.max(tail.index));
-        (progress.tail, progress.next_listing, progress.differs) = (None, now, BTreeMap::new());
+        (progress.tail, progress.next_listing) = (None, now);
         Ok(Some(Event::Gap(tail.index)))
     }
 
@@ -511,21 +486,23 @@ impl Archiver {
         // 2. Old chains go first, because the base may need their space. Times are those of the
         //    cluster, like the times in the files.
         let mut members = self.members()?;
-        let next = self.progress().tail.map(|tail| tail.index.next());
-        let can_continue = members.iter().any(|(_, state)| Some(state.first) <= next);
-        members.sort_by_cached_key(|(at, _)| self.progress().differs.get(at) == Some(&true));
+        let source = self.progress().source.clone();
+        members.sort_by_key(|(at, _)| Some(at) != source.as_ref());
         let (address, state) = members.swap_remove(0);
         let removal = self.remove_old_chains(&all, &bases, state.applied.unix_ms, on_event);
 
-        // 3. A base is due if a restore could not reach the tail, or would take long. The latter
-        //    waits while no member has the next entry, because the gap causes a base anyway.
-        let is_due = match (newest, unbroken_after) {
-            (Some(base), Some(after)) if base.position.index >= after => {
-                can_continue && self.is_outdated(base.position, &listing, state.applied)
+        // 3. A base is due if a restore could not reach the tail, or would take long. It waits
+        //    while no member continues the tail, because the gap causes a base anyway. The pieces
+        //    cannot continue another archiver's base with a different origin.
+        let is_due = match (newest, tail) {
+            (Some(base), Some(tail)) if Some(base.position.index) >= unbroken_after => {
+                let Position { index, fingerprint, .. } = base.position;
+                (index < tail.index && fingerprint.origin != tail.fingerprint.origin)
+                    || self.is_outdated(base.position, &listing, state.applied)
             }
             _ => true,
         };
-        if is_due && !state.is_split {
+        if is_due && !state.is_split && (tail.is_none() || source.as_ref() == Some(&address)) {
             on_event(Event::Base(self.take_base(link, &address).await?));
         }
         removal.map(|()| listing.0.len())
@@ -571,7 +548,10 @@ impl Archiver {
         let tail = self.progress().tail;
 
         // The report comes first, so that the node keeps the entries after the base.
-        self.members.report(link, address, self.report()).await.map_err(|why| failed(&why))?;
+        let state = self.members.report(link, address, self.report()).await;
+        if !state.map_err(|why| failed(&why))?.has_leader && tail.is_none() {
+            return Err(failed(&format!("{address} knows no leader, so it {UNPROVEN}")));
+        }
         let reply =
             link.get(address, BackupRead::BeginBase.key()).await.map_err(|it| failed(&it))?;
         let mut rest = &reply[..];
@@ -587,6 +567,12 @@ impl Archiver {
         if position.index < tail.map_or(self.progress().complete.next(), |tail| tail.index) {
             return Err(failed(&format!("{address} lags behind the archive")));
         }
+        if let Some(tail) = tail
+            && (tail.fingerprint.origin != position.fingerprint.origin
+                || (tail.index == position.index && tail.fingerprint != position.fingerprint))
+        {
+            return Err(failed(&format!("{address} {UNPROVEN}")));
+        }
 
         // A base that cannot fit would leave no space for the pieces.
         let (needed, free) = (head.bytes + head.bytes / 16, self.folder.free_bytes()?);
@@ -595,27 +581,23 @@ impl Archiver {
             return Err(failed(&format!("it needs {needed} bytes, but {dir} has {free} free")));
         }
 
-        // The page is empty after a purge, after a snapshot, or on a full disk.
-        let Position { uid, index, revision, unix_ms } = position;
-        let read = ArchiveRead::Entries { uid, from: index, through: index };
-        let page = link.get(address, read.key()).await.map_err(|why| failed(&why))?;
-        let entry = first_entry(&page).map(|(entry, _)| entry);
-
         // The pieces continue during the download.
+        let Position { uid, index, unix_ms, fingerprint, .. } = position;
         if tail.is_none() {
             let mut progress = self.progress();
-            progress.advance(Tail { index, revision, entry });
-            progress.unbroken_after = index;
-        } else if let Some(entry) = entry {
-            self.progress().bases_ahead.entry(index).or_insert(entry);
+            progress.advance(position);
+            (progress.unbroken_after, progress.source) = (index, Some(address.to_owned()));
+        } else {
+            self.progress().bases_ahead.entry(index).or_insert(fingerprint);
         }
 
         let name = FileName::base(index);
         let not_written = |error| self.folder.error(name, error);
         let file = self.folder.create(name, self.options.writer)?;
         let mut writer = BackupWriter::new(file).map_err(not_written)?;
-        let origin = Origin { uid, unix_ms, last_entry: entry.unwrap_or_default() };
-        writer.begin_region(&head, origin, true).map_err(not_written)?;
+        writer
+            .begin_region(&head, Origin { uid, unix_ms, fingerprint }, true)
+            .map_err(not_written)?;
         while let Some(read) = writer.next_read() {
             let part = link.get(address, read.key()).await.map_err(|why| failed(&why))?;
             writer.add(&part).map_err(not_written)?;
@@ -657,8 +639,7 @@ impl Archiver {
     }
 }
 
-/// The first entry of a page, and the rest.
-fn first_entry(mut page: &[u8]) -> Option<(Fingerprint, &[u8])> {
-    let (term, payload) = take_entry(&mut page)?;
-    Some((Fingerprint::of(term, payload), page))
+/// Whether two states are at the same entry, and nothing shows different histories.
+fn is_same(one: Position, other: Position) -> bool {
+    one.index == other.index && !one.fingerprint.contradicts(other.fingerprint)
 }

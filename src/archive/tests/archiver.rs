@@ -231,18 +231,163 @@ fn piece_that_contradicts_a_base_is_refused_until_the_next_base() {
     }
 }
 
+/// Guarantee: B19
 #[test]
-fn one_member_with_another_history_causes_no_gap() {
+fn equal_last_entries_do_not_join_two_histories() {
+    for (releases, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut cluster = Cluster::new();
+        let mut process = cluster.follow();
+        cluster.archive_writes(&process, 3);
+        for node in cluster.nodes.values_mut() {
+            node.log[1].0 = b"other".to_vec();
+        }
+        if releases {
+            cluster.release_logs();
+        }
+        if restarts {
+            process = cluster.open(None, None);
+        }
+        cluster.write(1);
+        let events = cluster.seconds(&process, 7);
+        assert!(matches!(events[..], [Event::Gap(LogIndex(4)), Event::Base(_)]), "{events:?}");
+        assert_eq!(cluster.files(), [base(1), piece(2, 4), base(5)]);
+    }
+}
+
+#[test]
+fn idle_cluster_with_another_history_is_a_gap() {
     let mut cluster = Cluster::new();
     let process = cluster.follow();
     cluster.archive_writes(&process, 2);
+    reset(&mut cluster, 1, 2);
+    assert_eq!(cluster.seconds(&process, 5), []);
+    assert!(cluster.second(&process).unwrap_err().to_string().contains("lags behind"));
+    assert_eq!(archived(&process), 0);
+    cluster.archive_writes(&process, 1);
+    assert_eq!(cluster.chains(), [(1, 3), (4, 4)]);
+}
+
+/// Both logs are equal, but the members have lost their sums, so nothing proves it.
+#[test]
+fn new_origin_is_a_gap_only_if_all_members_have_it() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.node("a").origin = 1;
+    assert_eq!(cluster.archive_writes(&process, 2), []);
+    cluster.nodes.values_mut().for_each(|node| node.origin = 1);
+    assert_eq!(cluster.seconds(&process, 10), [], "nothing is missing yet");
+
     cluster.write(1);
-    cluster.node("a").log = vec![(b"other".to_vec(), 1); 9];
-    assert_eq!(cluster.seconds(&process, 1), []);
-    assert_eq!(cluster.seconds(&process, 10), [], "the others have nothing new");
-    cluster.skip_hours(25);
+    let events = cluster.seconds(&process, 7);
+    assert!(matches!(events[..], [Event::Gap(LogIndex(3)), Event::Base(_)]), "{events:?}");
+    cluster.archive_writes(&process, 1);
+    assert_eq!(cluster.chains(), [(1, 3), (4, 5)]);
+}
+
+/// The member has installed a snapshot since it supplied the last piece.
+#[test]
+fn base_waits_for_a_member_with_the_origin_of_the_pieces() {
+    for unarchived in [0, 1] {
+        let mut cluster = Cluster::new();
+        let process = cluster.follow();
+        cluster.archive_writes(&process, 2);
+        cluster.write(unarchived);
+        cluster.node("a").origin = 3;
+        cluster.skip_hours(25);
+        cluster.report(&process.members, process.archiver.report());
+        let why = finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap_err();
+        assert!(why.to_string().contains("a may have another history"), "{why}");
+        cluster.archive_writes(&process, 2 - unarchived);
+        assert_eq!(cluster.files(), [base(1), piece(2, 3), piece(4, 5), base(5)]);
+    }
+}
+
+#[test]
+fn base_of_another_archiver_with_another_origin_is_replaced() {
+    let mut cluster = Cluster::new();
+    let (process, other) = (cluster.open(None, None), cluster.open(None, None));
     cluster.seconds(&process, 1);
-    assert_eq!(cluster.files(), [base(1), piece(2, 3), piece(4, 4), base(4)]);
+    cluster.write(2);
+    cluster.node("a").origin = 3;
+    cluster.disk.remove(&cluster.folder().path(base(1))).unwrap();
+    cluster.seconds(&other, 1);
+    cluster.archive_writes(&process, 1);
+    assert_eq!(cluster.files(), [base(3), piece(2, 4)]);
+    assert_eq!(cluster.chains(), [(3, 3)], "the piece proves nothing about the base");
+
+    cluster.seconds(&process, 6);
+    assert_eq!(cluster.chains(), [(3, 3), (4, 4)]);
+}
+
+#[test]
+fn member_without_a_leader_never_takes_over() {
+    for releases in [false, true] {
+        let mut cluster = Cluster::new();
+        let process = cluster.follow();
+        let stray = cluster.node("a");
+        (stray.log, stray.has_leader) = (vec![(b"other".to_vec(), 1); 9], false);
+        stray.released = if releases { 9 } else { 0 };
+        for is_up in [false, true] {
+            ["b", "c"].into_iter().for_each(|address| cluster.node(address).is_up = is_up);
+            cluster.write(1);
+            (0..20).for_each(|_| drop(cluster.second(&process)));
+        }
+        assert_eq!(cluster.chains().last().unwrap().1, 2, "{:?}", cluster.files());
+    }
+}
+
+#[test]
+fn member_without_a_leader_does_not_hide_a_reset() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    cluster.archive_writes(&process, 2);
+    cluster.node("a").has_leader = false;
+    ["b", "c"].into_iter().for_each(|address| cluster.node(address).log.truncate(1));
+    assert!(cluster.second(&process).unwrap_err().to_string().contains("an old copy"));
+}
+
+#[test]
+fn one_member_with_another_history_supplies_nothing() {
+    for (releases, restarts) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut cluster = Cluster::new();
+        let mut process = cluster.follow();
+        cluster.archive_writes(&process, 2);
+        cluster.write(1);
+        cluster.node("a").log = vec![(b"other".to_vec(), 1); 9];
+        cluster.node("a").released = if releases { 9 } else { 0 };
+        assert_eq!(cluster.seconds(&process, 1), []);
+        assert_eq!(cluster.seconds(&process, 10), [], "the others have nothing new");
+
+        // After a restart, the base is due before any member was compared.
+        if restarts {
+            process = cluster.open(None, None);
+        }
+        take_daily_base(&mut cluster, &process);
+        cluster.seconds(&process, 6);
+        assert_eq!(cluster.files(), [base(1), piece(2, 3), piece(4, 4), base(4)]);
+    }
+}
+
+#[test]
+fn first_base_comes_from_a_member_with_a_leader() {
+    let mut cluster = Cluster::new();
+    cluster.node("a").log = vec![(b"other".to_vec(), 1); 9];
+    cluster.node("a").has_leader = false;
+    let process = cluster.follow();
+    assert_eq!(cluster.archive_writes(&process, 1), []);
+    assert_eq!(cluster.files(), [base(1), piece(2, 2)]);
+}
+
+#[test]
+fn member_without_a_leader_does_not_hide_a_gap() {
+    let mut cluster = Cluster::new();
+    let process = cluster.follow();
+    ["b", "c"].into_iter().for_each(|address| cluster.node(address).is_up = false);
+    cluster.write(2);
+    cluster.node("a").released = 3;
+    *cluster.node("b") = Node { is_up: true, has_leader: false, ..cluster.node("b").clone() };
+    let events = cluster.seconds(&process, 10);
+    assert!(matches!(events[..], [Event::Gap(LogIndex(1)), Event::Base(_)]), "{events:?}");
 }
 
 #[test]
@@ -258,7 +403,7 @@ fn lagging_members_do_not_prevent_the_base_of_another_history() {
 
 #[test]
 fn other_history_never_continues_a_lone_base() {
-    for (restarts, has_entry) in [(false, true), (true, true), (true, false)] {
+    for (restarts, has_entry) in [(false, true), (false, false), (true, true), (true, false)] {
         let mut cluster = Cluster::new();
         cluster.write(2);
         if !has_entry {
@@ -278,7 +423,7 @@ fn other_history_never_continues_a_lone_base() {
 
 /// The node of the base has a full disk, so it keeps no log.
 #[test]
-fn base_without_its_last_entry_causes_no_gap() {
+fn base_of_a_member_without_a_log_causes_no_gap() {
     let mut cluster = Cluster::new();
     cluster.node("a").released = u64::MAX / 2;
     let process = cluster.follow();

@@ -82,6 +82,20 @@ fn different_overlap_is_refused() {
     assert!(why.contains("differ at entry 3"), "{why}");
 }
 
+/// Guarantee: B19
+#[test]
+fn piece_of_another_history_continues_no_chain() {
+    let (own, mut other) = (three_pieces(), Cluster::new());
+    other.nodes.values_mut().for_each(|node| node.log[0].0 = b"other".to_vec());
+    let process = other.follow();
+    (0..3).for_each(|_| drop(other.archive_writes(&process, 2)));
+
+    let path = own.folder().path(piece(6, 7));
+    own.disk.write_file(&path, &other.disk.read_file(&path).unwrap());
+    let why = own.archive().newest_chain().unwrap_err().to_string();
+    assert!(why.contains("different histories"), "{why}");
+}
+
 #[test]
 fn route_uses_the_last_base_before_the_moment() {
     let mut cluster = three_pieces();

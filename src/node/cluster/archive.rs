@@ -9,7 +9,7 @@ use crate::requests::context::Context;
 use crate::requests::table::Ticket;
 use crate::requests::tasks::{self, with};
 use beachdb_base::LogIndex;
-use beachdb_base::archive::{ArchiveRead, LogState, PAGE_BYTES, Position, put_entry};
+use beachdb_base::archive::{ArchiveRead, Fingerprint, LogState, PAGE_BYTES, Position, put_entry};
 use beachdb_env::Lane;
 use beachdb_proto::{Effect, ErrorCode, Refusal};
 use beachdb_raft::{LogView, ReadEntries};
@@ -41,7 +41,10 @@ impl ArchiveReads {
         match read {
             ArchiveRead::Report(report) => {
                 cx.replica.archiver_reports(cx.now, report);
-                cx.finish(ticket, value(cx, log_state(&cx.replica).encode()));
+                let Some(state) = log_state(&cx.replica) else {
+                    return Err(cx.retry_later(Effect::None, RETRY_MS, "this node is catching up"));
+                };
+                cx.finish(ticket, value(cx, state.encode()));
                 Ok(())
             }
             ArchiveRead::Entries { uid, .. } if uid != cx.replica.cluster_uid() => {
@@ -87,27 +90,38 @@ fn last_offered(replica: &Replica) -> LogIndex {
     replica.machine().applied().0
 }
 
-/// The state after the last applied entry.
-pub(super) fn position(replica: &Replica) -> Position {
-    Position {
+/// The state after the last applied entry; `None` until a restart has replayed the entries of the
+/// stored sum.
+pub(super) fn position(replica: &Replica) -> Option<Position> {
+    let (index, checksum) = (replica.machine().applied().0, &replica.apply.checksum);
+    Some(Position {
         uid: replica.cluster_uid(),
-        index: last_offered(replica),
+        index,
         revision: replica.machine().last_seq(),
         unix_ms: replica.env().clock.wall_ms().unwrap_or_default(),
-    }
+        fingerprint: Fingerprint { origin: checksum.origin(), sum: checksum.mark_at(index)?.sum },
+    })
 }
 
-fn log_state(replica: &Replica) -> LogState {
+fn log_state(replica: &Replica) -> Option<LogState> {
+    let mut applied = position(replica)?;
+    if beachdb_base::planted!(ArchivesUncommitted) {
+        let later = replica.log().entries(applied.index.next(), last_offered(replica), usize::MAX);
+        for entry in later.unwrap_or_default() {
+            applied.index = entry.index;
+            applied.fingerprint.add(entry.index, &entry.payload);
+        }
+    }
+
     let range = replica.rows().regions().range();
     let members = replica.raft().membership().members();
     let addresses = members.filter_map(|member| replica.client_address(member.replica.node));
-    LogState {
-        applied: position(replica),
-        first: replica.log().first_index(),
+    Some(LogState {
+        applied,
         has_leader: replica.raft().leader().is_some(),
         is_split: !range.start.is_empty() || !range.end.is_empty(),
         members: addresses.map(str::to_owned).collect(),
-    }
+    })
 }
 
 /// The job that returns the first entries of a range, from memory or from the disk.

@@ -22,7 +22,6 @@ use super::commands::value;
 use crate::requests::context::Context;
 use crate::requests::table::{Slot, Ticket};
 use crate::requests::tasks::{self, with};
-use beachdb_base::archive::Position;
 use beachdb_base::backup::{BackupRead, PART_BYTES, RegionHead};
 use beachdb_base::{LogIndex, Membership, Nanos, RegionId};
 use beachdb_engine::LiveKeys;
@@ -137,19 +136,19 @@ impl Backups {
 
     /// Pins everything that is applied now, and replies with its head.
     async fn begin(&self, ticket: &Slot, read: BackupRead) -> Part {
-        let frozen = with(|cx| {
+        let (frozen, position) = with(|cx| {
             cx.replica.machine_mut().freeze();
             cx.replica.machine_mut().maintain(cx.now, false);
-            Position { index: cx.replica.machine().applied().0, ..archive::position(&cx.replica) }
+            (cx.replica.machine().applied().0, archive::position(&cx.replica))
         });
-        let source = match tasks::until(|cx| flushed(cx, frozen.index)).await {
+        let source = match tasks::until(|cx| flushed(cx, frozen)).await {
             // The keys can also be read from the memtables that a full disk keeps.
             _ if read == BackupRead::BeginKeys => {
                 Some(Source::Keys(with(|cx| cx.replica.machine().live_keys()).into()))
             }
             Ok(()) => with(pin).map(Source::Tables),
             Err(no_space) => {
-                self.build_in_memory(ticket, frozen.index, no_space).await?.map(Source::Tables)
+                self.build_in_memory(ticket, frozen, no_space).await?.map(Source::Tables)
             }
         };
 
@@ -161,12 +160,12 @@ impl Backups {
             let by = cx.logged_name(ticket.caller());
             log::info!("backup: begins last_seq={} bytes={} by={by:?}", head.last_seq, head.bytes);
 
-            // A slow flush must not make the base seem newer than it is.
             let mut reply = Vec::new();
             if read == BackupRead::BeginBase {
-                let time =
-                    if index == frozen.index { frozen } else { archive::position(&cx.replica) };
-                reply = Position { index, revision: head.last_seq, ..time }.encode();
+                let Some(position) = position.filter(|it| it.index == index) else {
+                    return Err(cx.retry_later(Effect::None, RETRY_MS, "this node is catching up"));
+                };
+                reply = position.encode();
             }
             reply.extend(head.encode());
             let seq = head.last_seq;

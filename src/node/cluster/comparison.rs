@@ -4,8 +4,9 @@
 //! entry, the revisions must be equal. If both sums have the same origin, these must be equal too.
 //! A follower adopts the origin of its leader, because its data comes from there.
 //!
-//! The file `CHECKSUM` keeps the sum across a restart. It is written after each flush, because the
-//! replay of the log begins there.
+//! The file `CHECKSUM` keeps the sum across a restart. The replay of the log begins at the last
+//! flush, so the file is written when a flush begins. A full disk may fail that write, so it is
+//! repeated after the flush.
 //!
 //! Invariant: the result is only reported. It stops no node.
 
@@ -16,6 +17,7 @@ use crate::requests::context::Context;
 use beachdb_base::{LogIndex, ReplicaId, SequenceNumber};
 use beachdb_proto::documents::ReplicasStatus;
 use beachdb_proto::{Digest, Mark};
+use beachdb_raft::LogView;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -45,36 +47,34 @@ struct Other {
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
     others: BTreeMap<ReplicaId, Other>,
-    /// The flushed entry and the origin with which the file was last written.
-    saved: (LogIndex, LogIndex),
+    /// The frozen entry, the flushed one, and the origin with which the file was last written.
+    saved: [LogIndex; 3],
 }
 
 impl Comparison {
-    /// Continues the sum of the last process, unless entries are missing from it. Blocks.
+    /// Continues the sum of the last process, unless the sum or the log lacks entries. Blocks.
     pub fn resume(&mut self, replica: &mut Replica) {
         let applied = replica.machine().applied().0;
         if let Some(ChecksumFile { incarnation, origin, index, revision, sum }) =
             note::read(replica)
             && incarnation == replica.id().incarnation
-            && applied.0 <= index
+            && (applied..=replica.log().last().0).contains(&LogIndex(index))
         {
             let newest = Mark { index: LogIndex(index), revision: SequenceNumber(revision), sum };
             replica.apply.checksum = Checksum::resumed(LogIndex(origin), newest);
         }
-        self.saved = (applied, replica.apply.checksum.origin());
+        self.saved = [applied, applied, replica.apply.checksum.origin()];
     }
 
     /// Writes the file if the last one would not survive a restart.
     pub fn end_turn(&mut self, cx: &mut Context) {
-        if self.others.is_empty() {
-            return;
-        }
-        let state = (cx.replica.machine().flushed_applied().0, cx.replica.apply.checksum.origin());
+        let (machine, checksum) = (cx.replica.machine(), &cx.replica.apply.checksum);
+        let state = [machine.frozen_index(), machine.flushed_applied().0, checksum.origin()];
         if std::mem::replace(&mut self.saved, state) == state {
             return;
         }
 
-        let Digest { origin, marks: [_, newest] } = cx.replica.apply.checksum.digest();
+        let Digest { origin, marks: [_, newest] } = checksum.digest();
         let file = ChecksumFile {
             incarnation: cx.replica.id().incarnation,
             origin: origin.0,

@@ -79,20 +79,29 @@ fn every_member_holds_its_log_until_the_archiver_has_it() {
     assert!((1..=3).all(|node| cluster.entries_after(node, report) == 0));
 }
 
+/// Without it, an archiver would have a gap.
 #[test]
-fn last_archived_entry_stays_until_a_purge() {
-    let (mut cluster, leader) = Cluster::with_leader(1, tiny);
-    cluster.put(leader, "last", "1");
-    let report = cluster.current_report(leader);
-    cluster.report_to_all(report);
-    cluster.write_past_flushes(leader);
-    assert_eq!(cluster.node(leader).log().first_index(), report.stored);
+fn fingerprint_survives_a_power_loss_of_all_members() {
+    for size in [1, 3] {
+        let (mut cluster, _) = Cluster::with_leader(size, tiny);
+        // A test cluster gets its uid at its second start.
+        (1..=size).for_each(|node| cluster.restart(node));
+        let leader = cluster.elect();
+        cluster.write_past_flushes(leader);
+        let (report, mut state) = (cluster.current_report(leader), LogState::default());
+        for node in 1..=size {
+            state = cluster.report_as(node, report);
+            cluster.crash(node, CrashKind::PowerLoss);
+        }
 
-    let report = cluster.current_report(leader);
-    cluster.report_to_all(report);
-    cluster.ask(leader, Request::Admin(AdminRequest::Compact { start: b"", end: b"" }));
-    cluster.pass(1_500);
-    assert_eq!(cluster.node(leader).log().first_index(), report.stored.next());
+        (1..=size).for_each(|node| cluster.restart(node));
+        let leader = cluster.elect();
+        let end = cluster.report_as(leader, report).applied;
+        let (from, mut expected) = (state.applied.index.next(), state.applied.fingerprint);
+        let entries = cluster.node(leader).log().entries(from, end.index, usize::MAX).unwrap();
+        entries.iter().for_each(|entry| expected.add(entry.index, &entry.payload));
+        assert_eq!(end.fingerprint, expected);
+    }
 }
 
 /// Guarantee: B20

@@ -1,4 +1,4 @@
-//! Archives with pieces of format 1, and backups of the formats 2 and 3.
+//! Archives with pieces of the formats 1 and 2, and backups of the formats 2 to 4.
 
 use super::ctl;
 use std::fs;
@@ -9,7 +9,7 @@ const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released");
 /// Guarantee: B10
 #[test]
 fn released_archive_and_its_backups_are_restored() {
-    for sample in ["archive-1", "archive-2"] {
+    for sample in ["archive-1", "archive-2", "archive-3"] {
         restore_each_file(&format!("{SAMPLES}/{sample}"));
     }
 

@@ -1,5 +1,5 @@
 //! [`Checksum`]: a running sum over the applied entries, by which members
-//! [compare](crate::cluster::comparison) their replicas.
+//! [compare](crate::cluster::comparison) their replicas, and an archiver recognizes their log.
 //!
 //! The sum covers the entries after its *origin*. It is not part of the replicated state, so a
 //! snapshot or a lost file starts a new sum at a later origin. Sums with different origins cannot
@@ -7,7 +7,7 @@
 //!
 //! Invariant: replicas that have applied the same entries have the same sum for the same origin.
 
-use beachdb_base::hash::key_hash;
+use beachdb_base::archive::Fingerprint;
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_proto::{Digest, Mark};
 use beachdb_raft::Entry;
@@ -44,9 +44,9 @@ impl Checksum {
             return;
         }
 
-        // The odd factor makes the sum depend on the order of the entries.
-        let term = key_hash(&entry.payload).wrapping_mul(2 * index.0 + 1);
-        self.newest = Mark { index, revision, sum: self.newest.sum.wrapping_add(term) };
+        let mut fingerprint = Fingerprint { origin: self.origin, sum: self.newest.sum };
+        fingerprint.add(index, &entry.payload);
+        self.newest = Mark { index, revision, sum: fingerprint.sum };
         if index.0.is_multiple_of(INTERVAL) {
             if self.marks.len() == MAX_MARKS {
                 self.marks.pop_front();

@@ -6,8 +6,7 @@
 //!    is within the tail's entry limit.
 //! 3. The entries after a snapshot that is being sent or has arrived, until its follower has caught
 //!    up.
-//! 4. The entries that an [archiver](crate::replica::archivers) has not stored yet. Its last
-//!    stored entry also stays until a purge, so that the archiver can compare the histories.
+//! 4. The entries that an [archiver](crate::replica::archivers) has not stored yet.
 //!
 //! The second and third kinds have a byte limit. It rises to the size of a snapshot while as many
 //! bytes are free. With less, a follower that takes long to receive a large database would need one
@@ -211,10 +210,8 @@ impl LogRetention {
         let archived = archived.map(|archived| self.limit_by_purge(step.now, archived));
         let free = space.space_for_puts(core).min(space.free_bytes().unwrap_or(u64::MAX));
         let archive_bytes = most_bytes.min(free / 2);
-        let archived = archived
-            .filter(|it| !space.is_short() && is_within(*it, archive_bytes))
-            .map(|it| if it > self.purge_to { it.prev() } else { it })
-            .filter(|it| *it < to);
+        let archived =
+            archived.filter(|it| *it < to && !space.is_short() && is_within(*it, archive_bytes));
         self.kept_for_archive = archived.map(|_| step.now);
         Self::release_through(core, step, archived.unwrap_or(to));
     }
