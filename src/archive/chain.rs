@@ -344,7 +344,7 @@ fn different_histories(one: FileName, other: FileName, index: LogIndex) -> Archi
 /// What a piece adds to a chain.
 struct Addition {
     end: Position,
-    /// That of the chain, with the new entries.
+    /// The chain's fingerprint after the new entries.
     fingerprint: Fingerprint,
     marks: Vec<TimeMark>,
     members: Option<(LogIndex, Membership)>,

@@ -122,7 +122,7 @@ pub struct Position {
     pub revision: SequenceNumber,
     /// It was a node's last applied entry at this time, in milliseconds since 1970.
     pub unix_ms: u64,
-    /// Of the log up to the entry.
+    /// The fingerprint of the log up to and including the entry.
     pub fingerprint: Fingerprint,
 }
 

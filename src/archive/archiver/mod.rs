@@ -53,7 +53,7 @@ const GAP_NS: u64 = 5_000_000_000;
 const LISTING_NS: (u64, u64) = (5_000_000_000, 1_000_000);
 /// A base begins with a flush at the node, so a failed one is repeated less and less often.
 const BASE_RETRIES: Backoff = Backoff::from_nanos(500_000_000, 60_000_000_000);
-const UNPROVEN: &str = "may have another history of the cluster";
+const UNPROVEN: &str = "may have a different log than the archive, for example an old copy";
 
 /// The connections of one step.
 pub trait Link {
@@ -81,7 +81,7 @@ pub struct Options {
 /// What a step has done, as far as the operator should know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// No member can supply the entries after this one, so the archive continues at a later base.
+    /// No member's log provably continues this entry, so the archive continues at a later base.
     Gap(LogIndex),
     /// The folder lacks a file before this entry, so it needs a new base.
     FileMissing(LogIndex),
@@ -115,7 +115,7 @@ struct Progress {
     damaged: Option<BTreeSet<FileName>>,
     /// The fingerprint of each base that the pieces have not reached.
     bases_ahead: BTreeMap<LogIndex, Fingerprint>,
-    /// The member that has last shown the tail's history. It supplies the bases.
+    /// The member whose fingerprint matched most recently. It supplies the bases.
     source: Option<String>,
 }
 
@@ -550,7 +550,7 @@ impl Archiver {
         // The report comes first, so that the node keeps the entries after the base.
         let state = self.members.report(link, address, self.report()).await;
         if !state.map_err(|why| failed(&why))?.has_leader && tail.is_none() {
-            return Err(failed(&format!("{address} knows no leader, so it {UNPROVEN}")));
+            return Err(failed(&format!("{address} knows no leader, so its data may be outdated")));
         }
         let reply =
             link.get(address, BackupRead::BeginBase.key()).await.map_err(|it| failed(&it))?;

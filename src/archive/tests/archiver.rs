@@ -296,7 +296,7 @@ fn base_waits_for_a_member_with_the_origin_of_the_pieces() {
         cluster.skip_hours(25);
         cluster.report(&process.members, process.archiver.report());
         let why = finish(process.archiver.keep_bases(&mut cluster, drop)).unwrap_err();
-        assert!(why.to_string().contains("a may have another history"), "{why}");
+        assert!(why.to_string().contains("a may have a different log"), "{why}");
         cluster.archive_writes(&process, 2 - unarchived);
         assert_eq!(cluster.files(), [base(1), piece(2, 3), piece(4, 5), base(5)]);
     }

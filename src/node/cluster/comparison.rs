@@ -4,9 +4,9 @@
 //! entry, the revisions must be equal. If both sums have the same origin, these must be equal too.
 //! A follower adopts the origin of its leader, because its data comes from there.
 //!
-//! The file `CHECKSUM` keeps the sum across a restart. The replay of the log begins at the last
-//! flush, so the file is written when a flush begins. A full disk may fail that write, so it is
-//! repeated after the flush.
+//! The file `CHECKSUM` keeps the sum across a restart. A restart replays only the entries after the
+//! last flush, so the file must cover all flushed entries. The node writes it when a flush begins,
+//! and again afterwards, because a full disk may fail the first write.
 //!
 //! Invariant: the result is only reported. It stops no node.
 
@@ -52,7 +52,7 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    /// Continues the sum of the last process, unless the sum or the log lacks entries. Blocks.
+    /// Continues the stored sum if its index is between the last flush and the log's end. Blocks.
     pub fn resume(&mut self, replica: &mut Replica) {
         let applied = replica.machine().applied().0;
         if let Some(ChecksumFile { incarnation, origin, index, revision, sum }) =
@@ -66,7 +66,7 @@ impl Comparison {
         self.saved = [applied, applied, replica.apply.checksum.origin()];
     }
 
-    /// Writes the file if the last one would not survive a restart.
+    /// Writes the file when a flush begins or ends, or the origin changes.
     pub fn end_turn(&mut self, cx: &mut Context) {
         let (machine, checksum) = (cx.replica.machine(), &cx.replica.apply.checksum);
         let state = [machine.frozen_index(), machine.flushed_applied().0, checksum.origin()];
