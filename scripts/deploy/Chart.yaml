@@ -4,7 +4,7 @@ name: beachdb
 description: A Raft-replicated key-value database that shows its work
 type: application
 # Both versions are that of Cargo.toml, and a test checks that.
-version: 0.6.0
-appVersion: 0.6.0
+version: 0.7.0-dev
+appVersion: 0.7.0-dev
 # Node numbers begin at 1, and come from the pods' ordinals.
 kubeVersion: ">=1.31.0-0"
