@@ -10,6 +10,7 @@ set -euo pipefail
 help_if_asked "$@"
 need cargo
 
+export BEACH_NAME_COMMIT=1 # for --version
 # `cargo install --path` takes only one package. All three share their compiled libraries.
 for package in . loadgen tools/dump; do
   cargo install --locked --path "$ROOT/$package" "$@"

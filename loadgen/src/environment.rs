@@ -8,7 +8,7 @@ use std::path::Path;
 #[derive(Clone, Debug, Serialize)]
 pub struct Environment {
     /// The commit that this program was built from, with `-dirty` if the sources of a release build
-    /// had changes. `unknown` if it was built outside a repository.
+    /// had changes. `unknown` if the build [names no commit](beachdb_version).
     pub commit: String,
     /// The processor.
     pub cpu: String,

@@ -55,7 +55,7 @@ without() { echo "compare.sh: skipping $1, which is not installed ($2)"; SIDES=$
 case $SIDES in *redis*) command -v redis-server >/dev/null || without Redis "apt-get install redis-server" redis ;; esac
 case $SIDES in *valkey*) command -v valkey-server >/dev/null || without Valkey "see scripts/bench/peers.sh" valkey ;; esac
 case $SIDES in *etcd*) command -v etcd >/dev/null || without etcd "see scripts/bench/peers.sh" etcd ;; esac
-[ "${BUILD:-yes}" = no ] || cargo build --release --bins
+[ "${BUILD:-yes}" = no ] || BEACH_NAME_COMMIT=1 cargo build --release --bins # the table names the commit
 bin=target/release
 make_work_dir "$OUT"
 for side in $SIDES; do

@@ -40,6 +40,7 @@ esac
 unset "${!CARGO_PROFILE_@}" CARGO_INCREMENTAL CFLAGS
 # C code gets a fixed build date. Otherwise, each commit would recompile that code and every crate that uses it.
 export SOURCE_DATE_EPOCH=0
+export BEACH_NAME_COMMIT=1 # for --version
 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}")
 export CARGO_ENCODED_RUSTFLAGS
 

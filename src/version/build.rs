@@ -1,5 +1,6 @@
-//! Asks git for the commit of this build.
+//! Asks git for the commit of a build that is to be installed.
 
+use std::path::Path;
 use std::process::Command;
 
 /// The sources of the programs.
@@ -9,7 +10,7 @@ const SOURCES: [&str; 5] =
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let version = env!("CARGO_PKG_VERSION");
-    let Some(mut commit) = head() else {
+    let Some(mut commit) = wants_commit().then(head).flatten() else {
         return println!("cargo::rustc-env=BEACH_VERSION_TEXT={version}");
     };
     // In a debug build, every edit would otherwise compile all programs again.
@@ -19,6 +20,14 @@ fn main() {
     }
     println!("cargo::rustc-env=BEACH_COMMIT={commit}");
     println!("cargo::rustc-env=BEACH_VERSION_TEXT={version} ({commit})");
+}
+
+/// Other builds omit the commit, because each commit would compile all programs again.
+fn wants_commit() -> bool {
+    println!("cargo::rerun-if-env-changed=BEACH_NAME_COMMIT");
+    // Cargo creates this file in its own checkout of a git URL.
+    std::env::var("BEACH_NAME_COMMIT").is_ok_and(|value| value == "1")
+        || Path::new("../../.cargo-ok").exists()
 }
 
 /// The checked-out commit, or `None` outside a checkout of BeachDB.
@@ -32,7 +41,7 @@ fn head() -> Option<String> {
     for name in ["HEAD", "logs/HEAD", &branch] {
         let path = git(&["rev-parse", "--git-path", name])?;
         // A missing file would make every build run this script again.
-        if std::path::Path::new(&path).exists() {
+        if Path::new(&path).exists() {
             println!("cargo::rerun-if-changed={path}");
         }
     }

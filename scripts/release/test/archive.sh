@@ -18,7 +18,7 @@ expect b 'chroot /usr/local/bin /beachctl get a'
 say "the archive is complete"
 must 'cd /usr/local && sha256sum --quiet --check share/doc/beachdb/SHA256SUMS'
 for program in beachd beachctl beach-loadgen manifest_dump sst_dump wal_dump; do
-  expect "$program $VERSION*" "$program --version"
+  expect "$program $VERSION (*)" "$program --version"
   must "cd /usr/local/share && ls man/man1/$program.1 bash-completion/completions/$program zsh/site-functions/_$program fish/vendor_completions.d/$program.fish"
   headers=$(readelf --wide --segments --sections "$MACHINE/usr/local/bin/$program")
   [[ ! $headers =~ INTERP|\.symtab ]] || fail_with_logs "$program is not static, or not stripped"

@@ -19,7 +19,9 @@ cd "$WORK_DIR"
 install_git() {
   local program
   cargo install --debug --locked --root installed --target-dir target --git "file://$ROOT" beachdb beach-loadgen beach-dump
-  for program in beach-loadgen manifest_dump sst_dump wal_dump; do "installed/bin/$program" --version; done
+  for program in beachd beachctl beach-loadgen manifest_dump sst_dump wal_dump; do
+    "installed/bin/$program" --version | grep -F "($(git -C "$ROOT" rev-parse --short=12 HEAD))"
+  done
 }
 
 install_crates() {
