@@ -86,9 +86,8 @@ pub enum ClientError {
         /// The limit.
         max_bytes: usize,
     },
-    /// The call needs the end of a batch or the lease of a key, which a node of version 0.5 does
-    /// not report.
-    #[error("the node is too old to report the ends of batches and the leases of keys; upgrade it")]
+    /// The node has not reported the end of a batch, although every supported version does.
+    #[error("the node is too old to report the ends of batches; upgrade it")]
     OldNode,
 }
 

@@ -261,15 +261,13 @@ pub struct Found {
     pub seq: SequenceNumber,
     /// The last operation applied when it was read.
     pub applied: SequenceNumber,
-    /// `None` if the node does not report leases.
-    lease: Option<LeaseId>,
+    lease: LeaseId,
 }
 
 impl Found {
-    /// The key's lease, or [`LeaseId::ZERO`] if it has none. A node of version 0.5 does not report
-    /// it, and the error is then [`ClientError::OldNode`].
+    /// The key's lease, or [`LeaseId::ZERO`] if it has none. It never fails.
     pub fn lease(&self) -> Result<LeaseId, ClientError> {
-        self.lease.ok_or(ClientError::OldNode)
+        Ok(self.lease)
     }
 }
 

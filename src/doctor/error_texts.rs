@@ -28,8 +28,7 @@ pub(crate) fn silence(error: &str) -> Silence {
 
 /// Whether `read_only` of STATUS reports flushes that fail although the disk has space.
 pub(crate) fn cannot_flush(read_only: &str) -> bool {
-    // A node of 0.5.0 writes "table" instead of "sstable".
-    read_only.contains("table can be built")
+    read_only.contains("no sstable can be built")
 }
 
 /// Whether `read_only` of STATUS reports a disk with too few free inodes.

@@ -18,11 +18,7 @@ pub struct LoginInputs {
 
 impl LoginInputs {
     pub(crate) fn token(&self) -> String {
-        // 0.5.0 recognizes a stored token by the dot.
-        format!(
-            "b.{}",
-            URL_SAFE_NO_PAD.encode(self.token_bits.map(u64::to_be_bytes).as_flattened())
-        )
+        URL_SAFE_NO_PAD.encode(self.token_bits.map(u64::to_be_bytes).as_flattened())
     }
 
     /// The salt for a new password. With bcrypt, the password also works after a move back to etcd.

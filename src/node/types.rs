@@ -72,9 +72,9 @@ pub enum Event {
     Drain,
 }
 
-/// Bits 0 to 32, which 0.5.0 announces. A node talks only to peers that have all of them. 0.5.0
-/// still checks each bit, so none may be dropped or reused.
-pub(crate) const BASELINE_FEATURES: u64 = (1 << 33) - 1;
+/// Bits 0 to 35, which 0.6.0 announces. A node talks only to peers that have all of them. 0.6.0
+/// checks each bit, so none may be dropped or reused.
+pub(crate) const BASELINE_FEATURES: u64 = (1 << 36) - 1;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 = BASELINE_FEATURES | LOG_FEATURES;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");

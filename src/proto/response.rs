@@ -181,13 +181,6 @@ impl HelloReply {
         self.server.rsplit_once(" region ")?.1.parse().ok().map(RegionId)
     }
 
-    /// Whether the server accepts [`FLAG_DETAILS`], as all do since version 0.6.
-    #[must_use]
-    pub fn has_details(&self) -> bool {
-        let version = self.server.strip_prefix("beachd ").unwrap_or_default();
-        version.split('.').map_while(|number| number.parse::<u32>().ok()).ge([0, 6])
-    }
-
     /// The same reply from a port that serves `region`.
     #[must_use]
     pub fn in_region(self, region: RegionId) -> Self {

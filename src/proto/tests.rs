@@ -169,14 +169,6 @@ fn details_survive_a_stale_reply_and_must_fit_in_it() {
 }
 
 #[test]
-fn servers_have_details_since_their_version() {
-    let own = HelloReply::with_limits(beachdb_base::NodeId(1), "beach", 0);
-    let named = |server: &str| HelloReply { server: server.into(), ..own.clone() }.has_details();
-    assert!(own.has_details() && named("beachd 0.10.0") && named("beachd 1.0.0 region 2"));
-    assert!(!named("beachd 0.5.1 uid=7") && !named("another 7.0"));
-}
-
-#[test]
 fn frame_checksum_is_skipped_only_for_its_flag() {
     for flags in [0, frame::FLAG_STALE, frame::FLAG_EXPLAIN] {
         let unchecked = frame_with(flags | FLAG_NO_CRC, b"body");

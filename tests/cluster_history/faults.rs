@@ -89,12 +89,17 @@ pub fn installed(cluster: &Cluster, node: u64) -> u64 {
 pub fn joined(cluster: &mut Cluster, wrap: &[String]) -> u64 {
     let new = cluster.add_place();
     cluster.nodes[new as usize - 1].wrap = wrap.to_vec();
+    join(cluster, new);
+    new
+}
+
+/// Starts the node of an unused place, and adds it to the cluster.
+pub fn join(cluster: &mut Cluster, new: u64) {
     cluster.spawn_with(new, &["--join"]);
     wait_until("it waits to be added", || {
         cluster.node(new).field("not_ready_reason").contains("beachctl member add")
     });
     ctl_until_done(cluster, &["member", "add", &format!("{new}={}", cluster.node(new).peer)]);
-    new
 }
 
 /// Takes a node's disk away under it; with a new one it is refused until it is replaced by the

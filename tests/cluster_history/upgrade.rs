@@ -22,8 +22,8 @@ use testkit::{Ability, beachctl, or_skip};
 
 /// Version 0.1.0.
 const FIRST: &str = "6bc37d919fdc2195577f9407781b53921ebbfe41";
-/// The release with which CI compares this build: version 0.5.0.
-pub const LAST: &str = "8cbce7e31a7c6ae245c87f55bdc971090325e198";
+/// The release with which CI compares this build: version 0.6.0.
+pub const LAST: &str = "57b8967e12c7e8708bcf896e4d54db3204a334af";
 
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is in `tests`")
@@ -121,7 +121,7 @@ fn member_of_0_1_0_is_refused_until_it_is_upgraded() {
     (1..=3).for_each(|node| cluster.spawn(node));
     cluster.wait_ready(&[1, 2]);
     testkit::wait_until("the advice on both sides", || {
-        [1, 3].iter().all(|node| cluster.node(*node).log().contains("a version before 0.5.0"))
+        [1, 3].iter().all(|node| cluster.node(*node).log().contains("a version before 0.6.0"))
     });
     let mut writer = client(&cluster.endpoints()[..2]);
     let seq = writer.get(b"before").unwrap().unwrap().seq;

@@ -67,7 +67,6 @@ def downgrade_by_restore(cluster: Cluster) -> None:
     backup = UPGRADING["Downgrade"].inline("before-upgrade")
     prepare_restore(cluster, backup)
     cluster.nodes[0].must(replace(RECOVERY["Restore three nodes"].block("beachd restore"), {"monday.backup": backup}))
-    cluster.nodes[0].must(UPGRADING["Downgrade"].inline("chown"))
     finish_restore(cluster, cluster.nodes)
     check_programs(cluster, "OLD")
 

@@ -19,8 +19,8 @@ pub const TOKEN_USE_STEP_S: u64 = 600;
 /// A login token expires this long after its recorded use, so it outlasts its last use by an hour.
 pub const TOKEN_IDLE_S: u64 = 3_600 + TOKEN_USE_STEP_S;
 
-/// How long the rows keep a replaced fast verifier. 0.5.0 needs it for its *sealed* tokens, which
-/// are not stored.
+/// How long the rows keep a replaced fast verifier. Earlier versions *sealed* tokens with it, and
+/// all replicas must remove its row at the same entry.
 pub const SEALED_TOKEN_S: u64 = 3_600;
 
 /// The [certificate name](super::User::certificate) of a user who is identified only by a

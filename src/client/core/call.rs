@@ -172,20 +172,7 @@ impl<D: Driver> Caller<D> {
 
     pub fn flags_of(&self, request: &Request<'_>) -> u16 {
         let explain = if self.explains && request.may_be_explained() { FLAG_EXPLAIN } else { 0 };
-        if request.has_details() && self.has_details() { explain | FLAG_DETAILS } else { explain }
-    }
-
-    pub(super) fn has_details(&self) -> bool {
-        self.connection.as_ref().is_some_and(|connection| connection.hello().has_details())
-    }
-
-    /// Fails if the node of the last reply sends no details. The next call asks another one.
-    pub(super) fn check_details(&mut self) -> Result<(), ClientError> {
-        if self.connection.is_none() || self.has_details() {
-            return Ok(());
-        }
-        self.leave_node();
-        Err(ClientError::OldNode)
+        if request.has_details() { explain | FLAG_DETAILS } else { explain }
     }
 
     /// Records that a request has succeeded.

@@ -228,7 +228,7 @@ impl<D: Driver> Caller<D> {
         if connection.cluster().is_none() && subject == Subject::Cluster && self.home.is_known() {
             let why = match connection.is_blank() {
                 true => "this node does not belong to a cluster yet",
-                false => "this node does not name its cluster, so it is older than 0.5.0",
+                false => "this node does not name its cluster, so it is too old",
             };
             return Err(WireError::Io(why.into()));
         }

@@ -140,7 +140,6 @@ impl<D: Driver> Caller<D> {
         match response {
             Response::Value { seq, applied, value } => {
                 let lease = LeaseId(self.details.pop().unwrap_or(0));
-                let lease = self.has_details().then_some(lease);
                 Ok((Some(Found { value, seq, applied, lease }), applied))
             }
             Response::NotFound { applied } => Ok((None, applied)),

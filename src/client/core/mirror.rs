@@ -124,7 +124,6 @@ async fn load(
     caller: &mut Caller<impl Driver>,
     options: &MirrorOptions,
 ) -> Result<(View, Source), ClientError> {
-    let mut old_nodes = 0;
     'load: loop {
         let mut pager = Pager::new(ScanOptions::prefix(&options.prefix));
         let (mut view, mut cluster) = (View::default(), None);
@@ -137,13 +136,6 @@ async fn load(
             // Only this node keeps the scan's revision readable, so other tasks must not move it.
             if pager.needs_page() {
                 caller.driver = caller.driver.alone();
-            }
-            if let Err(error) = caller.check_details() {
-                old_nodes += 1;
-                if old_nodes >= caller.route.len() {
-                    return Err(error);
-                }
-                continue 'load;
             }
             if *cluster.get_or_insert(caller.cluster_uid()) != caller.cluster_uid() {
                 continue 'load;
@@ -201,10 +193,8 @@ impl<D: Driver> Task<D> {
                 Err(Stop::Outdated) => None,
                 Err(Stop::Failed(error)) => Some(error),
             };
-            // After an outage or an old node, the watch continues. Otherwise it may lack changes.
-            let is_brief = error.as_ref().is_some_and(|it| {
-                it.safe_to_retry() || (*it == ClientError::OldNode && source.is_some())
-            });
+            // After an outage, the watch continues. Otherwise it may lack changes.
+            let is_brief = error.as_ref().is_some_and(ClientError::safe_to_retry);
             // A lost history is an error only if several loads do not mend it.
             let is_mended = |error: &ClientError| {
                 error.code() == Some(ErrorCode::SnapshotTooOld) && reloads.failures() < 3
@@ -268,10 +258,6 @@ impl<D: Driver> Task<D> {
     async fn apply_next(&mut self, source: &mut Source, wait: Duration) -> Result<(), Stop> {
         source.watcher.fetch(&mut self.caller, wait).await?;
         self.check_cluster(source)?;
-        if let Err(error) = self.caller.check_details() {
-            source.watcher.continue_from(source.watcher.next_seq());
-            return Err(error.into());
-        }
 
         let mut changes = Vec::new();
         while let Some(batch) = source.watcher.pop_batch() {

@@ -134,9 +134,6 @@ impl Watcher {
             };
             if let Some(item) = item {
                 self.is_over = item.is_err();
-                if matches!(item, Err(ClientError::OldNode)) {
-                    caller.leave_node();
-                }
                 return Some(item);
             }
         }

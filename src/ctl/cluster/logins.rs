@@ -85,7 +85,7 @@ impl Differences {
         }
         let lists: Vec<_> = answers.iter().filter_map(|(_, it)| it.users.as_ref()).collect();
         for (name, (rights, token)) in lists.iter().copied().flatten() {
-            // A password has no id, and neither has a token on an older node.
+            // A password has no id.
             let is_same = |(other_rights, other_token): &(Value, Option<u32>)| {
                 rights == other_rights && token.zip(*other_token).is_none_or(|(a, b)| a == b)
             };

@@ -6,7 +6,6 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_env::OpenMode;
 use beachdb_env::sim::SimClock;
 use beachdb_sstable::{Compression, Table};
-use beachdb_store::features::{LOG_FEATURES, RULE_FEATURES};
 
 fn next_format(cluster: &mut Cluster, node: u64) -> u8 {
     next_sstable(cluster, node).format_version()
@@ -37,7 +36,6 @@ fn format_follows_the_rows() {
     let (mut cluster, leader) = Cluster::with_leader(3, only_flushes);
     assert_eq!(next_format(&mut cluster, leader), 4);
     let (mut cluster, leader) = Cluster::upgraded(3, only_flushes);
-    cluster.link(leader, cluster.another(leader), LOG_FEATURES & !RULE_FEATURES);
     assert_eq!(next_format(&mut cluster, leader), 1);
 }
 

@@ -113,16 +113,13 @@ fn equal_packet_loss_moves_neither_clients_nor_the_leader() {
 
 /// Guarantee: N14
 #[test]
-fn lossy_follower_closes_after_two_pulses_even_among_older_members() {
-    for carries_strain in [true, false] {
-        let (mut cluster, leader) = Cluster::watched(3, true);
-        cluster.carries_strain = carries_strain;
-        let sick = cluster.another(leader);
-        cluster.measure_loss(sick, 8);
-        cluster.run_until(400, |cluster| cluster.closed() == [sick]);
-        cluster.measure_loss(sick, 0);
-        cluster.run_until(200, |cluster| cluster.closed().is_empty());
-    }
+fn lossy_follower_closes_after_two_pulses() {
+    let (mut cluster, leader) = Cluster::watched(3, true);
+    let sick = cluster.another(leader);
+    cluster.measure_loss(sick, 8);
+    cluster.run_until(400, |cluster| cluster.closed() == [sick]);
+    cluster.measure_loss(sick, 0);
+    cluster.run_until(200, |cluster| cluster.closed().is_empty());
 }
 
 /// Guarantee: N14

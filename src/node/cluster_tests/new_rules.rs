@@ -1,11 +1,9 @@
 //! The versions of plain puts, small range deletes, and how their rules begin.
 
 use super::*;
-use crate::types::FEATURES;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{AUTO_HISTORY_NS, MAX_RANGE_DELETES};
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
-use beachdb_store::features::RULE_FEATURES;
 
 impl Cluster {
     fn version(&self, node: u64, key: &str) -> u64 {
@@ -56,21 +54,23 @@ fn no_version_compare_passes_after_a_plain_put() {
 
 /// Guarantee: N8
 #[test]
-fn rules_wait_for_every_member_and_leave_old_versions_unchanged() {
+fn rules_begin_without_a_member_and_leave_old_versions_unchanged() {
     let (mut cluster, leader) =
         Cluster::created_with(WriteBatch::creation_with_timeline, 3, |_| {});
-    let old = cluster.another(leader);
-    cluster.link(leader, old, FEATURES & !RULE_FEATURES);
+    cluster.keep_old_rules(leader, true);
     cluster.put(leader, "before", "");
     cluster.delete_prefix(leader, "gone/");
     assert_eq!(cluster.range_deletes(leader), 1);
 
-    cluster.link(leader, old, FEATURES);
+    // The next leader has never reached the missing member.
+    let missing = cluster.another(leader);
+    (1..=3).for_each(|node| cluster.crash(node, CrashKind::Process));
+    cluster.others(missing).into_iter().for_each(|node| cluster.restart(node));
+    let leader = cluster.elect();
     cluster.put(leader, "after", "");
     cluster.delete_prefix(leader, "gone/");
     let seq = cluster.node(leader).last_seq().0 - 1;
-    cluster.crash(old, CrashKind::Process);
-    cluster.restart(old);
+    cluster.restart(missing);
     cluster.pass(1_000);
     for node in 1..=3 {
         assert_eq!(["before", "after"].map(|key| cluster.version(node, key)), [1, seq]);
@@ -125,7 +125,7 @@ fn small_delete_succeeds_over_unreadable_tables() {
 #[test]
 fn early_cut_of_the_history_is_reported() {
     let (mut cluster, node) = Cluster::created_with(WriteBatch::creation_with_timeline, 2, |_| {});
-    cluster.link(node, cluster.another(node), FEATURES & !RULE_FEATURES);
+    cluster.keep_old_rules(node, true);
     for n in 0..MAX_RANGE_DELETES / 2 {
         cluster.delete_prefix(node, &format!("job/{n}/"));
     }

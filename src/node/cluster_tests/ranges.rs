@@ -39,8 +39,8 @@ fn a_follower_that_cannot_compact_waits_with_range_deletes_and_goes_on_when_it_c
     let (mut cluster, leader) = Cluster::upgraded(3, tiny);
     let slow = cluster.others(leader)[0];
     let other = cluster.others(leader)[1];
-    // With a member of 0.5.0, small ranges do not become tombstones.
-    cluster.link(leader, other, crate::BASELINE_FEATURES);
+    // Small ranges then do not become tombstones.
+    cluster.keep_old_rules(leader, true);
     // One table, in whose range all of them lie.
     let mut ends = WriteBatch::new();
     ends.put(b"key-", b"first").unwrap();

@@ -14,7 +14,7 @@
 //! | belongs to a cluster without any member that this blank node lists | `WRONG_CLUSTER` |
 //! | is the only voter in a membership that this node knows to be outdated | `CONDITION_FAILED` |
 //! | meant to dial a different node | `WRONG_NODE` |
-//! | is older than 0.5.0. Its claim still counts | `BAD_VERSION` |
+//! | is older than 0.6.0. Its claim still counts | `BAD_VERSION` |
 //!
 //! Any other HELLO is accepted, even from a node that is not a member, because a new node must talk
 //! to the members that add it. Its messages reach Raft, which counts only members.
@@ -531,13 +531,13 @@ fn check_hello(me: &Me, node: &Receiver, hello: &PeerHello) -> Result<(), ErrorR
     check_version(other, hello.features).or_else(|why| refuse(ErrorCode::BadVersion, why))
 }
 
-/// Refuses a peer that is older than 0.5.0.
+/// Refuses a peer that is older than 0.6.0.
 pub fn check_version(peer: NodeId, features: u64) -> Result<(), String> {
     if features & BASELINE_FEATURES == BASELINE_FEATURES {
         return Ok(());
     }
     Err(format!(
-        "node {peer} runs a version before 0.5.0, which {} does not talk to: stop it, and start it \
+        "node {peer} runs a version before 0.6.0, which {} does not talk to: stop it, and start it \
          with the new program. Its data is kept",
         software()
     ))

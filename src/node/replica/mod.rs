@@ -14,7 +14,7 @@
 //! that steps Raft returns its [`Consequences`].
 
 use self::core::Core;
-use self::raft::peers::{Lack, Peers};
+use self::raft::peers::Peers;
 use self::raft::{RaftIo, fetch};
 use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, MembersStamp, NodeConfig, PeerFacts, Tally};
@@ -217,7 +217,7 @@ impl Replica {
         out: &mut Vec<Action>,
     ) -> Consequences {
         let mut step = Step::new(now, out);
-        if let Some(entry) = self.new_rules.due_before(&self.core, &self.peers, batches)
+        if let Some(entry) = self.new_rules.due_before(&self.core, batches)
             && self.propose_own(&mut step, entry)
         {
             self.new_rules.appended(&self.core);
@@ -259,7 +259,7 @@ impl Replica {
             self.core.raft.trust_leases(self.peers.keep_read_leases(&self.core));
             self.core.raft.log_is_full(self.space.log_is_full());
             if self.core.log.last().0 == LogIndex::ZERO {
-                self.core.raft.begin_log_with(self.peers.first_entry(&self.core));
+                self.core.raft.begin_log_with(self.new_rules.first_entry());
             }
             self.io.quorum_path.note_event(&event);
             let mut actions = std::mem::take(&mut self.actions);
@@ -433,7 +433,7 @@ impl Replica {
         {
             self.apply.lease_clock.proposed(now, self.core.log.last().0);
         }
-        if let Some(entry) = self.new_rules.due(&self.core, &self.peers, now) {
+        if let Some(entry) = self.new_rules.due(&self.core, now) {
             self.propose_own(&mut step, entry);
         }
         if self.apply.history.may_be_due(&self.core) {
@@ -738,7 +738,7 @@ impl Replica {
     pub fn peer_up(&mut self, now: Nanos, facts: PeerFacts) {
         let node = facts.replica.node.0;
         self.apply.lease_clock.hasten_checkpoint();
-        if self.peers.up(self.core.raft.membership(), facts) {
+        if self.peers.up(facts) {
             self.core.trace.record(now, TraceEvent::PeerUp { node });
         }
     }
@@ -1031,13 +1031,8 @@ impl Replica {
     }
 
     #[cfg(test)]
-    pub(crate) const fn peers_mut(&mut self) -> &mut Peers {
-        &mut self.peers
-    }
-
-    /// Why the log cannot have entries that need this feature yet.
-    pub fn lacks(&self, feature: u64) -> Option<Lack> {
-        self.peers.lacks(&self.core, feature)
+    pub(crate) const fn new_rules_mut(&mut self) -> &mut NewRules {
+        &mut self.new_rules
     }
 
     /// See [`SessionOffset::is_blocked`].

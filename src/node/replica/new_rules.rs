@@ -1,12 +1,10 @@
 //! [`NewRules`]: the entries after which the apply step decides differently.
 //!
 //! All replicas must evict the same session, end the same login token, and give a key the same
-//! version. So a new rule begins with a log entry, which the leader proposes once all members
-//! support it. The entry prevents a downgrade, so the leader waits until the old rule is about to
-//! do harm.
+//! version. So a new rule begins with a log entry, which the leader proposes when the old rule is
+//! about to do harm. Every peer that passes the handshake supports the rules of this module.
 
 use crate::replica::core::Core;
-use crate::replica::raft::peers::Peers;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, FLAG_CONDITIONS, WriteBatch, kind};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::{Nanos, Term};
@@ -21,27 +19,41 @@ pub(crate) struct NewRules {
     next_try: Nanos,
     /// The last term in which this node has appended the entry of [`RULE_FEATURES`].
     appended_in: Term,
+    /// Makes a new cluster begin as one of an earlier release did.
+    #[cfg(test)]
+    pub old_first_entry: Option<fn() -> WriteBatch>,
+    /// Makes plain writes keep the old rules, as under a leader of an earlier release.
+    #[cfg(test)]
+    pub keeps_old_rules: bool,
 }
 
 impl NewRules {
+    /// The first entry of a new cluster.
+    pub fn first_entry(&self) -> fn() -> WriteBatch {
+        #[cfg(test)]
+        if let Some(entry) = self.old_first_entry {
+            return entry;
+        }
+        || WriteBatch::creation_with_rules(RULE_FEATURES)
+    }
+
     /// Whether this leader's next entry comes after the one that begins [`RULE_FEATURES`].
     pub fn have_begun(&self, core: &Core) -> bool {
         core.replicated.features() & RULE_FEATURES == RULE_FEATURES
             || self.appended_in == core.raft.term()
     }
 
-    /// The entry that begins [`RULE_FEATURES`], if it must precede one of these batches. A cluster
-    /// without plain writes and logins, such as that of Kubernetes, can thus still be downgraded.
+    /// The entry that begins [`RULE_FEATURES`], if it must precede one of these batches.
     pub fn due_before<'a>(
         &self,
         core: &Core,
-        peers: &Peers,
         mut batches: impl Iterator<Item = &'a [u8]>,
     ) -> Option<WriteBatch> {
         if self.have_begun(core) || !core.is_running_leader() {
             return None;
         }
-        if peers.lacks(core, RULE_FEATURES).is_some() {
+        #[cfg(test)]
+        if self.keeps_old_rules {
             return None;
         }
         batches.any(needs_rules).then(|| WriteBatch::rules(RULE_FEATURES))
@@ -53,7 +65,7 @@ impl NewRules {
     }
 
     /// The entry that begins a rule, if this node is to propose it now.
-    pub fn due(&mut self, core: &Core, peers: &Peers, now: Nanos) -> Option<WriteBatch> {
+    pub fn due(&mut self, core: &Core, now: Nanos) -> Option<WriteBatch> {
         if !core.is_running_leader() || now < self.next_try {
             return None;
         }
@@ -63,7 +75,7 @@ impl NewRules {
             WriteBatch::session_shares()
         } else if rows.needs_many_logins() {
             WriteBatch::many_logins()
-        } else if needs_lease_rights(core) && peers.lacks(core, RULE_FEATURES).is_none() {
+        } else if needs_lease_rights(core) {
             WriteBatch::rules(RULE_FEATURES)
         } else {
             return None;
@@ -73,8 +85,8 @@ impl NewRules {
     }
 }
 
-/// Whether a lease may be open to the wrong users. The rules then begin early, because a later
-/// leader cannot begin them until it has reached every member.
+/// Whether a lease may be open to the wrong users. The rules then begin early, because a node of
+/// 0.6.0 cannot begin them until it has reached every member.
 fn needs_lease_rights(core: &Core) -> bool {
     let rows = &core.replicated;
     rows.features() & RULE_FEATURES != RULE_FEATURES

@@ -4,7 +4,7 @@
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
 use crate::replica::disk::space;
-use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
+use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::requests::admission::access::{Caller, ConnectionAuth};
 use crate::requests::admission::fair_queue::{ReplyMemoryCheck, UserId};
 use crate::requests::admission::regions::Routers;
@@ -28,10 +28,6 @@ use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Refusal, Reply, Response, found_bytes};
 use std::fmt::Display;
-
-/// When a client should retry a request that needs a feature, while a member's features are
-/// unknown.
-const UNKNOWN_RETRY_MS: u32 = 500;
 
 /// Why the node gives up a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -390,29 +386,6 @@ impl Context {
             return Refusal::new(ErrorCode::Internal, effect, message);
         }
         ErrorReply { message, ..self.no_leader(opcode).error }.into()
-    }
-
-    /// Refuses a request that needs `feature`, unless every member is known to support it.
-    pub fn check_feature(&mut self, what: &str, feature: u64) -> Result<(), Refusal> {
-        let has_other_leader = self.replica.raft().leader().is_some() && !self.replica.leads();
-        match self.replica.lacks(feature) {
-            None => Ok(()),
-            Some(Lack::Feature(old)) => {
-                let message =
-                    format!("node {old} runs a version that does not support {what}: upgrade it");
-                Err(Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message))
-            }
-            // The leader may have heard that member.
-            Some(Lack::Unknown(_)) if has_other_leader => Err(self.no_leader(Opcode::Write)),
-            Some(Lack::Unknown(member)) => {
-                let message = format!(
-                    "{what} are not available yet: every member must support them, but node {member} has not been reached since this \
-                     node started. Start it, or run beachctl member remove {}",
-                    member.node
-                );
-                Err(self.retry_later(Effect::NotApplied, UNKNOWN_RETRY_MS, message))
-            }
-        }
     }
 
     /// `BUSY` for a request that lacks a [prerequisite](BusyReason::Prerequisite). The client

@@ -78,7 +78,7 @@ fn etcd_users_share_a_connection() {
         (&b, "b", 200),
         ("", "b", 400),
         ("Authorization: nonsense\r\n", "b", 401),
-        (&a.replace("b.", "b.A"), "a", 401),
+        (&a.replace(": ", ": A"), "a", 401),
         (&a.replace(": ", ": Bearer "), "a", 200),
         (&b.replace("Authorization", "Grpc-Metadata-Token"), "b", 200),
     ] {

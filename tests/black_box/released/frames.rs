@@ -15,7 +15,7 @@ fn from_hex(rows: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(byte).collect()
 }
 
-/// 0.5.0 checks these bits before it uses a feature.
+/// 0.6.0 checks these bits before it uses a feature.
 #[test]
 fn released_features_are_still_announced() {
     assert_eq!(beachdb_node::FEATURES.trailing_ones(), 36);

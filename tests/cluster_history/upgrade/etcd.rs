@@ -108,7 +108,6 @@ fn revisions_leases_passwords_and_watches_survive() {
                 acknowledged.lock().unwrap().extend(revision.map(|revision| (value, revision)));
             }
         });
-        // Up to 0.4.0, a follower refuses the login of a watch while the leader hands over.
         for node in followers_first(&cluster) {
             restart(&mut cluster, node, None);
             let before = acknowledged.lock().unwrap().len();

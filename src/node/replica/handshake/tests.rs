@@ -425,14 +425,12 @@ fn import_outweighs_a_token_only_with_the_same_source_and_list() {
 }
 
 #[test]
-fn node_before_0_5_0_is_refused_but_its_claim_counts() {
+fn node_before_0_6_0_is_refused_but_its_claim_counts() {
     let (me, node) = receiver(Founding, false);
     let claim = call(THEIRS, 1, Call::Claim);
-    let of_0_5_0 = PeerHello {
-        features: claim.features & !beachdb_store::features::RULE_FEATURES,
-        ..claim.clone()
-    };
-    let accepted = judge(&me, &node, &of_0_5_0);
+    let of_0_6_0 =
+        PeerHello { features: claim.features & !(FEATURES >> 36 << 36), ..claim.clone() };
+    let accepted = judge(&me, &node, &of_0_6_0);
     assert!(accepted.answer.is_ok() && matches!(accepted.report, Some(Report::Claimed { .. })));
 
     let counted = Some(Report::ClaimedByOlder(NodeId(1)));
@@ -442,11 +440,11 @@ fn node_before_0_5_0_is_refused_but_its_claim_counts() {
         assert_eq!(judge(&me, &node, &of_0_2_0).report, counted, "{kind:?}");
     }
 
-    for bit in 0..=32 {
-        let older = PeerHello { features: of_0_5_0.features & !(1 << bit), ..claim.clone() };
+    for bit in 0..=35 {
+        let older = PeerHello { features: of_0_6_0.features & !(1 << bit), ..claim.clone() };
         let Verdict { report, answer } = judge(&me, &node, &older);
         let refusal = answer.unwrap_err();
         assert_eq!((report, refusal.code), (counted, ErrorCode::BadVersion), "bit {bit}");
-        assert!(refusal.message.contains("node 2 runs a version before 0.5.0"), "{refusal}");
+        assert!(refusal.message.contains("node 2 runs a version before 0.6.0"), "{refusal}");
     }
 }

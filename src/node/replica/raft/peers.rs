@@ -2,38 +2,22 @@
 
 use crate::replica::core::Core;
 use crate::types::PeerFacts;
-use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{Member, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_raft::Raft;
-use beachdb_store::features::RULE_FEATURES;
 use std::collections::BTreeMap;
 
 /// The retry delay for a client that found no leader: about the duration of an election.
 pub(crate) const NO_LEADER_RETRY_MS: u32 = 100;
-
-/// Why a feature cannot be used. The last one is the strongest reason.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Lack {
-    /// This member has not been linked since this node started, so its features are not known.
-    Unknown(ReplicaId),
-    /// This member does not support the feature.
-    Feature(ReplicaId),
-}
 
 /// The links to other nodes, and the features of their software.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     /// The nodes that are reached now, by node number.
     linked: BTreeMap<NodeId, PeerFacts>,
-    /// The features of each replica when it was last linked, for members and those linked now.
-    features: BTreeMap<ReplicaId, u64>,
     /// When this process has formed the cluster with them.
     formed_at: Option<Nanos>,
-    /// Makes a new cluster begin as one of an earlier release did.
-    #[cfg(test)]
-    pub old_first_entry: Option<fn() -> WriteBatch>,
 }
 
 impl Peers {
@@ -57,14 +41,8 @@ impl Peers {
     }
 
     /// A link is up. Returns whether the node had none before.
-    pub fn up(&mut self, members: &Membership, facts: PeerFacts) -> bool {
-        self.features.insert(facts.replica, facts.features);
-        let is_new = self.linked.insert(facts.replica.node, facts).is_none();
-        self.features.retain(|replica, _| {
-            let linked = self.linked.get(&replica.node);
-            members.replica(*replica).is_some() || linked.is_some_and(|f| f.replica == *replica)
-        });
-        is_new
+    pub fn up(&mut self, facts: PeerFacts) -> bool {
+        self.linked.insert(facts.replica.node, facts).is_none()
     }
 
     pub fn down(&mut self, replica: ReplicaId) {
@@ -94,38 +72,6 @@ impl Peers {
                 || linked.is_some_and(|facts| (facts.features >> LEASE_SHIFT) >= lasts_ms)
         };
         core.config.raft.lease_drift_ppm.is_some() && core.raft.membership().members().all(keeps)
-    }
-
-    /// The first entry of a new cluster. A member that this node has not met does not prevent a
-    /// creation or its rules, because it may never return.
-    pub fn first_entry(&self, core: &Core) -> fn() -> WriteBatch {
-        #[cfg(test)]
-        if let Some(entry) = self.old_first_entry {
-            return entry;
-        }
-        match self.lacks(core, RULE_FEATURES) {
-            Some(Lack::Feature(_)) => WriteBatch::creation_with_timeline,
-            _ => || WriteBatch::creation_with_rules(RULE_FEATURES),
-        }
-    }
-
-    /// Why the log cannot have entries that need this feature yet. *Every* member must be able to
-    /// apply them: voter or learner, up or down. Once such an entry was applied, this holds
-    /// permanently. A member that cannot apply it stops there, and a node with older software is
-    /// not added. So the feature is not checked again, even if a member is down when the leader
-    /// restarts.
-    pub fn lacks(&self, core: &Core, feature: u64) -> Option<Lack> {
-        if core.replicated.features() & feature == feature {
-            return None;
-        }
-        let members = core.raft.membership().members().map(|member| member.replica);
-        let others = members.filter(|replica| *replica != core.id());
-        let lack = others.map(|replica| match self.features.get(&replica) {
-            Some(features) if features & feature == feature => None,
-            Some(_) => Some(Lack::Feature(replica)),
-            None => Some(Lack::Unknown(replica)),
-        });
-        lack.flatten().max()
     }
 
     /// The milliseconds since this process has formed its cluster with other nodes; `None` if it

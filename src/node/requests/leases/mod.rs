@@ -21,7 +21,6 @@ use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{self, ID_BASES, LeaseChange};
 use beachdb_base::txn::Txn;
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo, Refusal};
-use beachdb_store::features::RULE_FEATURES;
 use beachdb_store::lease::{Lease, LeaseRefusal};
 
 pub mod listings;
@@ -87,7 +86,7 @@ pub(crate) fn user_to_check<'a>(cx: &'a Context, ticket: &Slot, txn: &Txn) -> Op
     let leases = cx.replica.rows().leases();
     let may_lack_owner = |id: &LeaseId| leases.get(*id).is_none_or(|lease| lease.owner.is_none());
     let is_needed = txn.uses_leases() && txn.leases().iter().any(may_lack_owner);
-    (is_needed && cx.replica.lacks(RULE_FEATURES).is_none()).then_some(user)
+    is_needed.then_some(user)
 }
 
 /// One and a half election timeouts, rounded up to seconds, as in etcd. A shorter lease could

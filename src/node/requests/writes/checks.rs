@@ -17,7 +17,6 @@ use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
 use beachdb_proto::{Effect, ErrorCode, Opcode, Refusal};
-use beachdb_store::features::RULE_FEATURES;
 
 /// About the time until the followers report their free space again.
 const SPACE_RETRY_MS: u32 = 100;
@@ -33,9 +32,8 @@ pub(super) struct Backlog<'a> {
     pub forwarded: Load,
 }
 
-/// Refuses a write that exceeds a limit, or that a member could not apply. `txn` is the
-/// decoded transaction, if the batch has one. The write is forwarded with `opcode`.
-/// After accepting the write, call [`count`].
+/// Refuses a write that exceeds a limit. `txn` is the decoded transaction, if the batch has one.
+/// The write is forwarded with `opcode`. After accepting the write, call [`count`].
 pub(super) fn check(
     cx: &mut Context,
     backlog: &Backlog<'_>,
@@ -52,9 +50,6 @@ pub(super) fn check(
     let bytes = batch.as_bytes().len();
     backlog.throttle.check(cx, opcode, ticket.deadline, bytes, backlog.unproposed_bytes)?;
     if txn.is_some() {
-        if batch.lease_user().is_some() {
-            cx.check_feature("checks of leases without an owner", RULE_FEATURES)?;
-        }
         return Ok(());
     }
     match batch.internal() {

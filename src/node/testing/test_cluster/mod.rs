@@ -42,8 +42,6 @@ pub struct Cluster {
     intercepted: Vec<Message>,
     /// The pulses from and to this node are delayed by [`DISTANCE_MS`].
     pub distant: Option<u64>,
-    /// Whether pulses arrive with their strain, which those of 0.3.0 lack.
-    pub carries_strain: bool,
     /// The pulses on their way, each with its time of arrival and its sender.
     pulses: Vec<(Nanos, ReplicaId, OutgoingPulse)>,
     messages: u64,
@@ -90,7 +88,6 @@ impl Cluster {
             intercepts: |_| false,
             intercepted: Vec::new(),
             distant: None,
-            carries_strain: true,
             pulses: Vec::new(),
             messages: 0,
             next_request: 1,
@@ -148,10 +145,15 @@ impl Cluster {
     ) -> (Self, u64) {
         let mut cluster = Self::of(nodes, change);
         for node in 1..=nodes {
-            cluster.driver(node).node.cx.replica.peers_mut().old_first_entry = Some(first);
+            cluster.driver(node).node.cx.replica.new_rules_mut().old_first_entry = Some(first);
         }
         let leader = cluster.elect();
         (cluster, leader)
+    }
+
+    /// Whether this node, as leader, logs plain writes without beginning the new rules.
+    pub fn keep_old_rules(&mut self, node: u64, keeps: bool) {
+        self.driver(node).node.cx.replica.new_rules_mut().keeps_old_rules = keeps;
     }
 
     fn begin(&mut self, node: u64, life: u64, bootstrap: Bootstrap) {
@@ -230,10 +232,9 @@ impl Cluster {
             }
         }
 
-        for (_, from, OutgoingPulse { to, mut pulse, .. }) in
+        for (_, from, OutgoingPulse { to, pulse, .. }) in
             self.pulses.extract_if(.., |it| it.0 <= now)
         {
-            pulse.strain = pulse.strain.filter(|_| self.carries_strain);
             if self.nodes.is_up(to.node.0) && !self.cuts.contains(&(from.node.0, to.node.0)) {
                 self.nodes.driver(to.node.0).node.receive_pulse(now, from, pulse, false);
             }
