@@ -10,6 +10,7 @@
 # cargo-mutants if it is missing. Exit code 3: mutation tests are not possible on this machine.
 set -uo pipefail
 . "$(dirname "$0")/lib/script.sh"
+. "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT" || exit 1
 SEED=1 SAMPLE=200 groups=()
 while [ $# -gt 0 ]; do
@@ -52,7 +53,7 @@ for i in "${!groups[@]}"; do
   rm -rf "$dir/mutants.out"
   # shellcheck disable=SC2086
   cargo mutants --in-place --no-shuffle --sharding round-robin --shard $from/$every --minimum-test-timeout 20 --timeout-multiplier 10 \
-    --colors never --no-times "${draw[@]}" -- --lib -- --include-ignored --skip ::measure_ ${TESTS[$group]}
+    --colors never --no-times "${draw[@]}" -- --lib -- --include-ignored "${MEASURED_QUICK[@]/#/--skip=}" ${TESTS[$group]}
   verdict=$?
   case $verdict in 0 | 2 | 3) ;; *) echo "mutants.sh: cargo mutants failed with exit code $verdict"; exit 1 ;; esac
   found=$(python3 -c '

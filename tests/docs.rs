@@ -166,14 +166,17 @@ fn bug_classes_have_tests() {
     );
 }
 
-/// Whether `.ci/run` runs the test of this file that has these attributes and this name.
-fn runs_in_ci(root: &Path, file: &Path, attributes: &str, name: &str) -> bool {
+/// The comment with which CI runs all seeds of a unit test, even if the test is ignored.
+const CI_MARK: &str = "/// Tier: CI";
+
+/// Whether `.ci/run` runs a test of this file that has these attributes.
+fn runs_in_ci(root: &Path, file: &Path, attributes: &str) -> bool {
     let is_selected = |program: &Path, array: &str| {
         let arrays = include_str!("../scripts/lib/test-skips.sh");
         let (_, rest) = arrays.split_once(&format!("\n{array}=(")).expect(array);
         let module = file.strip_prefix(program).unwrap().with_extension("");
-        let test = format!("{}/{name}", module.display()).replace("/mod/", "/").replace('/', "::");
-        rest.split(')').next().unwrap().split_whitespace().any(|filter| test.contains(filter))
+        let module = format!("{}/", module.display()).replace("/mod/", "/").replace('/', "::");
+        rest.split(')').next().unwrap().split_whitespace().any(|filter| module.contains(filter))
     };
     let is_test = attributes.contains("#[test]") || attributes.contains("#[tokio::test]");
     if !is_test || attributes.contains("#[cfg") {
@@ -192,7 +195,7 @@ fn runs_in_ci(root: &Path, file: &Path, attributes: &str, name: &str) -> bool {
         _ => {
             let manifest = std::fs::read_to_string(root.join(&folder).join("Cargo.toml"));
             let is_quick = manifest.is_ok_and(|text| !text.contains("\ntest = false"));
-            is_quick && (!is_ignored || is_selected(&folder, "CI_IGNORED_QUICK"))
+            is_quick && (!is_ignored || file.starts_with("src") && attributes.contains(CI_MARK))
         }
     }
 }
@@ -211,8 +214,8 @@ fn assert_marked(root: &Path, mark: &str, listed: &BTreeSet<String>) {
 
             // Attributes can also precede the comment.
             let item = &text[text[..at].rfind("\n\n").unwrap_or(0)..];
-            let (attributes, rest) = item.split_once("fn ").unwrap();
-            let runs = runs_in_ci(root, file, attributes, rest.split('(').next().unwrap());
+            let (attributes, _) = item.split_once("fn ").unwrap();
+            let runs = runs_in_ci(root, file, attributes);
             for id in ids.split(", ") {
                 assert!(listed.contains(id), "{file:?}: tests/guarantees.md lacks `{mark}: {id}`");
                 if runs {
@@ -234,12 +237,26 @@ fn tests_outside_ci_are_noticed() {
         ("src/wal/tests.rs", ""),
         ("src/wal/tests.rs", "#[test] #[ignore]"),
         ("src/wal/tests.rs", "#[cfg(beach_planted)] #[test]"),
+        ("src/wal/crash_tests.rs", "#[test] #[ignore]"),
         ("src/demo/lib.rs", "#[test]"),
         ("tests/black_box/crash.rs", "#[test] #[ignore]"),
         ("tests/cluster_history/kills.rs", "#[test]"),
         ("tools/sim/src/planted.rs", "#[test]"),
     ] {
-        assert!(!runs_in_ci(root, Path::new(file), attributes, "name"), "{file}: {attributes}");
+        assert!(!runs_in_ci(root, Path::new(file), attributes), "{file}: {attributes}");
+    }
+}
+
+/// `scripts/lib/test-skips.sh` looks for the mark only in these folders.
+#[test]
+fn tier_marks_are_where_ci_finds_them() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for dir in SOURCES {
+        files_below(&root.join(dir), "rs", &mut |path, text| {
+            let is_found = dir == "src" || path.starts_with(root.join("loadgen/tests/program"));
+            let has_mark = text.lines().any(|line| line.trim_start().starts_with(CI_MARK));
+            assert!(is_found || !has_mark, "{path:?}: the mark has no effect; see CONTRIBUTING.md");
+        });
     }
 }
 

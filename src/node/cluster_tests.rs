@@ -769,6 +769,7 @@ fn pitfall_26_sessions_and_members_come_with_a_snapshot() {
     assert_eq!(cluster.node(follower).raft().membership().voter_count(), 3);
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn pitfall_25_a_crash_at_any_write_of_an_install_leaves_the_old_state_or_the_new() {

@@ -268,6 +268,7 @@ fn script(client: &mut Client) {
     client.settle();
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_crash_at_every_operation_of_a_script_loses_nothing_acknowledged() {
@@ -303,6 +304,7 @@ fn a_crash_at_every_operation_of_a_script_loses_nothing_acknowledged() {
     }
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_crash_at_every_operation_of_opening_an_empty_directory_can_be_opened_again() {
@@ -323,6 +325,7 @@ fn a_crash_at_every_operation_of_opening_an_empty_directory_can_be_opened_again(
     }
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_crash_at_every_operation_of_a_recovery_can_be_recovered_from() {
@@ -355,6 +358,7 @@ fn a_crash_at_every_operation_of_a_recovery_can_be_recovered_from() {
     }
 }
 
+/// Tier: CI
 #[test]
 fn random_runs_with_crashes_and_full_disks_keep_every_acknowledged_write() {
     let seeds = beachdb_env::sim::sweep(0..100);
@@ -593,6 +597,7 @@ fn nothing_is_due_while_a_full_log_tries_again() {
     assert!(due > Some(now), "{due:?} at {now}");
 }
 
+/// Tier: CI
 #[test]
 fn pitfall_44_a_full_node_restarts_serves_reads_and_deletes() {
     for seed in beachdb_env::sim::sweep(20..30) {
@@ -667,6 +672,7 @@ fn starts_do_not_pile_up_log_segments() {
     }
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn pitfall_46_a_replay_larger_than_memory_waits_for_flushes_and_shows_its_progress() {

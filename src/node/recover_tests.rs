@@ -196,6 +196,7 @@ fn what_older_software_refuses_of_a_recovery_is_soon_in_a_table() {
 }
 
 /// Guarantee: B7
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_crash_at_any_step_of_a_recovery_leaves_the_old_node_or_one_that_a_second_run_finishes() {

@@ -161,6 +161,7 @@ fn a_part_that_is_a_mount_of_its_own_is_moved_by_hand() {
 }
 
 /// Guarantee: M9
+/// Tier: CI
 #[test]
 fn a_crash_at_any_step_leaves_the_old_node_or_one_that_a_second_run_finishes() {
     let base = used();

@@ -177,6 +177,7 @@ fn a_checkpoint_that_cannot_be_synced_is_not_to_be_restored_again() {
 }
 
 /// Guarantee: B2
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_crash_at_any_step_of_a_restore_leaves_what_no_start_takes_and_the_next_run_finishes() {

@@ -148,6 +148,7 @@ fn no_read_shows_the_rows_of_sessions() {
 /// write that was ever answered has one answer, and every counter has counted each of its writes
 /// once.
 /// Guarantee: S2
+/// Tier: CI
 #[test]
 fn random_retries_through_crashes_apply_every_write_once() {
     for seed in beachdb_env::sim::sweep(0..25) {

@@ -584,6 +584,7 @@ fn any_response() -> impl Strategy<Value = (Opcode, Response)> {
 }
 
 proptest! {
+    /// Tier: CI
     #[test]
     #[ignore = "long"]
     fn requests_round_trip(

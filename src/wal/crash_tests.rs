@@ -265,6 +265,7 @@ fn check_recovery(
     assert_eq!(expected, last.above(oracle.floor), "{context}: {report}");
 }
 
+/// Tier: CI
 #[test]
 fn a_crash_at_every_change_keeps_what_was_durable_and_a_prefix_of_the_rest() {
     let scripts = [(true, false), (false, false), (true, true), (false, true)]
@@ -334,6 +335,7 @@ fn a_crash_at_every_change_of_a_recovery_leaves_a_recoverable_log() {
     }
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_failure_of_every_operation_loses_nothing_durable() {
@@ -420,6 +422,7 @@ fn small_log(close: bool) -> (SimDisk, Options, Oracle, LogPos) {
 /// Damage in the last group without a watermark looks like a torn write. A cleanly closed log has
 /// no such group.
 /// Guarantee: C5
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn every_flipped_byte_is_detected_or_harmless_except_in_the_last_group_without_a_watermark() {

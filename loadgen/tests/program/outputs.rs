@@ -471,6 +471,7 @@ fn every_program_has_man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beach-bench"), &["beach-bench"]);
 }
 
+/// Tier: CI
 #[test]
 fn only_a_terminal_gets_the_summary() {
     let endpoint = server().to_string();
@@ -491,6 +492,7 @@ fn only_a_terminal_gets_the_summary() {
     }
 }
 
+/// Tier: CI
 #[test]
 fn ignored_endpoints_variable_causes_a_warning() {
     let warns = |variable: &str, args: &[&str]| {

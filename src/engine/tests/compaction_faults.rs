@@ -90,6 +90,7 @@ fn check(rig: &mut Rig, flushed: u64, context: &str) {
     assert_eq!(rig.scan(ScanOptions::default()), expected, "{context}: and compacted");
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_crash_at_every_change_of_flush_and_compaction_leaves_the_inputs_or_the_outputs() {

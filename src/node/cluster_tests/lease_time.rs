@@ -5,6 +5,7 @@ use super::*;
 const MS: u64 = 1_000_000;
 
 /// Guarantee: L1, L2
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn lease_ends_on_time_under_crashes() {

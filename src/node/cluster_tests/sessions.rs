@@ -38,6 +38,7 @@ fn with_session(seed: u64) -> (Cluster, u64, u64) {
 }
 
 /// Guarantee: S1
+/// Tier: CI
 #[test]
 fn pitfall_36_a_new_leader_answers_the_retry_of_a_write_that_the_old_one_applied() {
     for seed in beachdb_env::sim::sweep(0..5) {
@@ -55,6 +56,7 @@ fn pitfall_36_a_new_leader_answers_the_retry_of_a_write_that_the_old_one_applied
 }
 
 /// Guarantee: S1
+/// Tier: CI
 #[test]
 fn pitfall_36_a_try_that_is_still_in_the_log_of_a_deposed_leader_is_not_applied_again() {
     for seed in beachdb_env::sim::sweep(0..5) {

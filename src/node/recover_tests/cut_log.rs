@@ -66,6 +66,7 @@ fn cut_log_is_refused_and_reported_until_it_is_recovered() {
 }
 
 /// Guarantee: B7
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn cut_log_never_opens_with_its_old_identity_after_a_crashed_recovery() {

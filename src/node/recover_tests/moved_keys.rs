@@ -93,6 +93,7 @@ fn crash_at_each_step(
 }
 
 /// Guarantee: B3
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn moved_keys_survive_a_crash_of_the_parents_recovery() {
@@ -104,6 +105,7 @@ fn moved_keys_survive_a_crash_of_the_parents_recovery() {
 }
 
 /// Guarantee: B3
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn moved_keys_survive_a_crash_of_the_childs_recovery() {

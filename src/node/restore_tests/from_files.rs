@@ -114,6 +114,7 @@ fn each_restore(test: impl Fn(&SimDisk, &dyn Fn(&SimDisk, u64) -> Result<(), Str
 }
 
 /// Guarantee: B2, B11
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn power_loss_at_any_step_is_repaired() {

@@ -133,6 +133,7 @@ mod tests {
     use super::*;
     use std::path::Path;
 
+    /// Tier: CI
     #[test]
     #[ignore = "long"]
     fn lessons_happen_as_their_sentences_say() {

@@ -496,6 +496,7 @@ fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|n| n.parse().unwrap_or_else(|_| panic!("{variable}={n}")))
 }
 
+/// Tier: CI
 #[test]
 fn random_schedules_break_no_invariant_and_end_in_a_working_cluster() {
     if let Some(seed) = number("BEACH_RAFT_SEED") {

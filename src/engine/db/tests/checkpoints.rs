@@ -235,6 +235,7 @@ fn changes_of_a_checkpoint(seed: u64) -> std::ops::Range<u64> {
 }
 
 /// Guarantee: B1
+/// Tier: CI
 #[test]
 fn a_crash_at_any_change_leaves_the_whole_checkpoint_or_none() {
     for seed in beachdb_env::sim::sweep(0..3) {

@@ -70,6 +70,7 @@ fn check(env: &Env, outcomes: &Outcomes, context: &str) {
 
 /// Guarantee: C1, W2
 /// Guarantee (Db): C1, W1, W2
+/// Tier: CI
 #[test]
 fn a_crash_at_every_change_of_the_disk_loses_nothing_acknowledged() {
     let mut crashes = 0;
@@ -101,6 +102,7 @@ fn a_crash_at_every_change_of_the_disk_loses_nothing_acknowledged() {
 
 /// Recovery is a workload too: a crash at every change of it, then a recovery from that.
 /// Guarantee: C1
+/// Tier: CI
 #[test]
 fn a_crash_at_every_change_of_a_recovery_changes_nothing() {
     for seed in beachdb_env::sim::sweep(0..2) {

@@ -283,6 +283,7 @@ impl Checker {
 
 /// Guarantee: C1, R8
 /// Guarantee (Db): C1, R1, R2, R8, W13, X1
+/// Tier: CI
 #[test]
 fn behaves_like_a_map_through_flushes_reopens_and_crashes() {
     for seed in beachdb_env::sim::sweep(0..30) {

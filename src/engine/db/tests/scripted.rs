@@ -164,6 +164,7 @@ fn changes() -> u64 {
 }
 
 /// Guarantee: C1
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_crash_at_every_change_of_a_life_with_everything_in_it_loses_nothing_acknowledged() {

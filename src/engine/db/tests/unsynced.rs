@@ -82,6 +82,7 @@ fn changes() -> u64 {
     sim.disk.op_count()
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn a_crash_at_every_change_takes_a_suffix_of_what_was_not_synced_at_most() {

@@ -237,6 +237,7 @@ pub(crate) fn any_txn() -> impl Strategy<Value = Txn> {
 }
 
 proptest! {
+    /// Tier: CI
     #[test]
     #[ignore = "long"]
     fn text_round_trip(txn in any_txn()) {

@@ -87,6 +87,7 @@ fn single_node() -> Driver {
     driver
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn descriptions_equal_the_documents() {
@@ -160,6 +161,7 @@ fn descriptions_equal_the_documents() {
     assert_eq!(list.roles[&list.users[0].roles[0]].len(), 1);
 }
 
+/// Tier: CI
 #[test]
 #[ignore = "long"]
 fn engine_fields_are_written() {
