@@ -39,7 +39,7 @@ if [ "${BUILD:-yes}" != no ]; then
     "${sudo[@]}" apt-get update -qq && "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
   fi
   # Run cargo in this directory, because its .cargo/config.toml has the flags for C++.
-  (cd loadgen/engines && cargo build --locked --release --target-dir "$(realpath -m --relative-to=. "$ROOT/$TARGET")")
+  (cd loadgen/engines && BEACH_NAME_COMMIT=1 cargo build --locked --release --target-dir "$(realpath -m --relative-to=. "$ROOT/$TARGET")")
 fi
 
 name=rows arguments=()

@@ -1,11 +1,12 @@
 # shellcheck shell=bash disable=SC2034 # the scripts use this variable
 # Which tier runs which Rust test, and how scripts run tests.
 
-# Prints a filter for each test below these paths that has a line with the mark above it.
-tests_marked() { # MARK PATH…
-  (cd "$(dirname "${BASH_SOURCE[0]}")/../.." && grep -rhF --include='*.rs' -A9 "$@") |
+# Prints a filter for each test in these paths that has the mark above it.
+tests_marked() ( # MARK PATH…
+  cd "$(dirname "${BASH_SOURCE[0]}")/../.." || exit
+  grep -rlZF --include='*.rs' "$@" | xargs -0 cat |
     awk -v mark="$1" '{ sub(/^ */, "") } index($0, mark) == 1 { is_marked = 1 } is_marked && sub(/^(async )?fn /, "::") { sub(/[(<].*/, ""); print; is_marked = 0 }'
-}
+)
 
 # The long tests omit two kinds of ignored tests. Measurements need an idle machine.
 mapfile -t MEASURED_BLACK_BOX < <(tests_marked '#[ignore = "a measurement' tests/black_box)

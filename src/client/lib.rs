@@ -265,7 +265,7 @@ pub struct Found {
 }
 
 impl Found {
-    /// The key's lease, or [`LeaseId::ZERO`] if it has none. It never fails.
+    /// The key's lease, or [`LeaseId::ZERO`] if it has none. It always returns `Ok`.
     pub fn lease(&self) -> Result<LeaseId, ClientError> {
         Ok(self.lease)
     }

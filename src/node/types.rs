@@ -77,6 +77,10 @@ pub enum Event {
 pub(crate) const BASELINE_FEATURES: u64 = (1 << 36) - 1;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 = BASELINE_FEATURES | LOG_FEATURES;
+const _: () = assert!(
+    LOG_FEATURES & !BASELINE_FEATURES == 0,
+    "before a leader uses a later feature, it must check that every member has announced it"
+);
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");
 
 /// The facts that a peer reported about itself when a connection to it came up.

@@ -22,7 +22,7 @@ fn main() {
     println!("cargo::rustc-env=BEACH_VERSION_TEXT={version} ({commit})");
 }
 
-/// Other builds omit the commit, because each commit would compile all programs again.
+/// Most builds omit their commit, because each commit would compile all programs again.
 fn wants_commit() -> bool {
     println!("cargo::rerun-if-env-changed=BEACH_NAME_COMMIT");
     // Cargo creates this file in its own checkout of a git URL.

@@ -424,7 +424,9 @@ fn help_and_version_exit_0_and_help_has_examples_and_honest_words() {
     }
     let mut git = std::process::Command::new("git");
     git.args(["rev-parse", "--short=12", "HEAD"]).current_dir(env!("CARGO_MANIFEST_DIR"));
-    let commit = match git.output().ok().filter(|head| head.status.success()) {
+    // Only a build that asks for it names its commit. Otherwise, each commit would rebuild it.
+    let names_commit = option_env!("BEACH_NAME_COMMIT") == Some("1");
+    let commit = match git.output().ok().filter(|head| names_commit && head.status.success()) {
         Some(head) => format!(" ({}", String::from_utf8_lossy(&head.stdout).trim()),
         None => "\n".to_owned(),
     };

@@ -65,7 +65,7 @@ fn put_without_node_3(cluster: &mut Cluster, key: &str) -> (u64, [u64; 3]) {
 /// Guarantee: N8
 #[test]
 #[ignore = "it builds beachd of an earlier commit"]
-fn cluster_without_the_new_rules_upgrades_and_goes_back() {
+fn cluster_without_the_new_rules_upgrades_and_downgrades() {
     let _alone = ALONE.lock();
     let Some(old) = or_skip(build(LAST)) else { return };
     let mut cluster = Cluster::prepared(3);

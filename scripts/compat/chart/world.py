@@ -17,7 +17,7 @@ from lib.script import ROOT
 K = Path(os.environ.setdefault("K", "/srv/beachdb-kubeadm"))
 SCRIPTS = ROOT / "scripts/compat/kubeadm"
 HOSTS = [1, 2, 3]
-OLD_CHART = "8cbce7e31a7c6ae245c87f55bdc971090325e198:scripts/deploy"  # 0.5.0
+OLD_CHART = "8cbce7e31a7c6ae245c87f55bdc971090325e198:scripts/deploy"  # 0.5.0, the last chart that installs a truncated name
 VOLUMES_PER_HOST = 18  # A released volume is never used again.
 
 Json = dict[str, Any]

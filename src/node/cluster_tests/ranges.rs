@@ -39,7 +39,7 @@ fn a_follower_that_cannot_compact_waits_with_range_deletes_and_goes_on_when_it_c
     let (mut cluster, leader) = Cluster::upgraded(3, tiny);
     let slow = cluster.others(leader)[0];
     let other = cluster.others(leader)[1];
-    // Small ranges then do not become tombstones.
+    // Under the old rules, small ranges do not become tombstones.
     cluster.keep_old_rules(leader, true);
     // One table, in whose range all of them lie.
     let mut ends = WriteBatch::new();

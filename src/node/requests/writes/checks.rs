@@ -174,8 +174,7 @@ pub(super) fn check_space_of_majority(
     })
 }
 
-/// Every member must support range deletes. The limit on live ones is checked here, because the
-/// apply step cannot refuse them.
+/// The limit on live range deletes is checked here, because the apply step cannot refuse them.
 fn check_range_deletes(
     cx: &mut Context,
     forwarded: Load,
