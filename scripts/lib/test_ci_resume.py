@@ -22,7 +22,7 @@ class Resume(unittest.TestCase):
         # `netcat` reads one page. The inputs of `browser` are not listed.
         self.write("scripts/netcat.sh", PART.format(name="netcat", page="docs/netcat.md"))
         self.write("scripts/report-pages.sh", PART.format(name="browser", page=""))
-        for name in ["src/lib.rs", "docs/netcat.md", "docs/other.md"]:
+        for name in ["src/lib.rs", "docs/netcat.md", "README.md"]:
             self.write(name, "")
         subprocess.run(["git", "init", "-q"], cwd=self.root, check=True)
         self.assertEqual(self.ran("--resume"), BOTH)
@@ -44,7 +44,7 @@ class Resume(unittest.TestCase):
         self.assertEqual(self.ran(), BOTH)
 
     def test_page_counts_for_its_readers_and_for_unlisted_parts(self) -> None:
-        self.write("docs/other.md", "new")
+        self.write("README.md", "new")
         self.assertEqual(self.ran("--resume"), ["browser"])
         self.write("docs/netcat.md", "FAIL")
         self.assertEqual(self.ran("--resume", passes=False), BOTH)

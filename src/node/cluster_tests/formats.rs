@@ -36,6 +36,7 @@ fn format_follows_the_rows() {
     let (mut cluster, leader) = Cluster::with_leader(3, only_flushes);
     assert_eq!(next_format(&mut cluster, leader), 4);
     let (mut cluster, leader) = Cluster::upgraded(3, only_flushes);
+    cluster.keep_old_rules(leader, true);
     assert_eq!(next_format(&mut cluster, leader), 1);
 }
 

@@ -65,7 +65,7 @@ fn rules_begin_without_a_member_and_leave_old_versions_unchanged() {
     // The next leader has never reached the missing member.
     let missing = cluster.another(leader);
     (1..=3).for_each(|node| cluster.crash(node, CrashKind::Process));
-    cluster.others(missing).into_iter().for_each(|node| cluster.restart(node));
+    (1..=3).filter(|node| *node != missing).for_each(|node| cluster.restart(node));
     let leader = cluster.elect();
     cluster.put(leader, "after", "");
     cluster.delete_prefix(leader, "gone/");
