@@ -10,10 +10,17 @@ fn stop_all(hosts: &mut [Host]) {
     hosts.iter_mut().for_each(Host::kill);
 }
 
-fn write_and_stop(hosts: &mut [Host], value: &str) {
+/// Logs at least `entries` entries, and returns an index that no log exceeds after the stop.
+fn write_and_stop(hosts: &mut [Host], value: &str, entries: u64) -> u64 {
     start_all(hosts);
     hosts.iter().for_each(|host| host.wait_for("serving"));
     hosts[0].ctl(&format!("put k {value}")).ok();
+
+    // A write whose condition fails takes an entry, but no revision.
+    let last_index = |host: &Host| host.status()["log"]["last_index"].as_u64().expect("an index");
+    for _ in last_index(&hosts[0])..entries {
+        assert_eq!(hosts[0].ctl("put --if-absent k other").code, Some(1));
+    }
 
     // After a flush, only the file `CHECKSUM` knows the entries.
     for host in &*hosts {
@@ -23,7 +30,11 @@ fn write_and_stop(hosts: &mut [Host], value: &str) {
         host.ctl(&format!("checkpoint {}", host.dir.path().join(value).display())).ok();
         wait_until("the checksum", || saved() != before);
     }
+
+    // The put's time mark may still follow.
+    let end = hosts.iter().map(last_index).max().expect("a host") + 1;
     stop_all(hosts);
+    end
 }
 
 /// The whole cluster returns to old disk images, and one member later returns to its newer one.
@@ -39,12 +50,12 @@ fn replica_that_differs_is_named() {
     }
 
     // Both histories have the same revisions, and the second one is longer.
-    write_and_stop(&mut hosts, "one");
+    let first_end = write_and_stop(&mut hosts, "one", 0);
     for host in &hosts {
         fs::rename(host.data(), image(host, "first")).unwrap();
         fs::rename(image(host, "before"), host.data()).unwrap();
     }
-    write_and_stop(&mut hosts, "two");
+    write_and_stop(&mut hosts, "two", first_end + 1);
     fs::remove_dir_all(hosts[2].data()).unwrap();
     fs::rename(image(&hosts[2], "first"), hosts[2].data()).unwrap();
 
